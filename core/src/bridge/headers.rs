@@ -1,4 +1,5 @@
-//! The NATS headers of a bridged message.
+//! The NATS headers with which the bridge (`WRS_BRIDGE`) carries a message's metadata: the cluster that published it, whether it is
+//! binary, its event name, its user and its idempotency key.
 
 use crate::codec::message::Kind;
 use crate::codec::meta::{MetaRef, is_valid_name, is_valid_user};
@@ -34,7 +35,7 @@ pub(super) fn quote(user: &str) -> Option<String> {
 }
 
 impl<'a> Headers<'a> {
-    /// Selects them from all names and values of a message. Names ignore case.
+    /// Picks the headers of wrs from all headers of a message. Names are case-insensitive.
     pub fn read(all: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let mut headers = Headers::default();
         for (name, value) in all {
@@ -48,7 +49,7 @@ impl<'a> Headers<'a> {
         headers
     }
 
-    /// The names and values of those that are set. No value contains a control character.
+    /// The names and values of the headers that are set. No value contains a control character.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, &'a str)> + use<'a> {
         let all = [
             (CLUSTER, self.cluster),
@@ -61,7 +62,7 @@ impl<'a> Headers<'a> {
         all.into_iter().filter_map(|(name, value)| Some((name, value?)))
     }
 
-    /// Checks the headers of an incoming message. Returns `None` if one is invalid.
+    /// Returns an incoming message's kind, metadata and idempotency key, or `None` if a header is invalid.
     pub(super) fn interpret(&self, payload: &[u8], trusts_users: bool) -> Option<(Kind, MetaRef<'a>, Option<u128>)> {
         let kind = match self.kind {
             None | Some("text") if str::from_utf8(payload).is_ok() => Kind::Text,

@@ -1,4 +1,7 @@
-//! Collects incoming messages into batches, and limits how much is on its way to the shards.
+//! The incoming side of the bridge to NATS or Redis: collects messages into batches for the shards, with flow control.
+//!
+//! A batch counts towards a window with its *weight*, its bytes plus a fixed overhead, until the shard returns that as *credit*. If
+//! messages are dropped, the shard that owns the channel is told of the *gap*.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,9 +20,9 @@ use crate::peer_message::Message;
 use crate::peer_message::PeerMessage;
 use crate::peer_message::bridge::{BridgeMessage, weight};
 
-/// The weight of the batches that the shards have not credited yet. Beyond it the link stops reading.
+/// The limit on the weight of the batches that the shards have not credited yet. At the limit, the bridge stops reading.
 pub(crate) const WINDOW_BYTES: usize = 4 << 20;
-/// For how long it stops. Then it drops messages instead, so that the connection stays usable.
+/// How long the bridge stops reading. After that it drops messages instead, so that the connection stays usable.
 const STALL_MAX: Duration = Duration::from_secs(2);
 /// A batch is sent when it reaches this size or this number of messages.
 const BATCH_BYTES: usize = 64 << 10;
@@ -67,7 +70,7 @@ impl Inbound {
         (kind, meta, key): (Kind, MetaRef, Option<u128>),
         payload: &[u8],
     ) {
-        // A batch is either annotated or plain, and an idempotency key covers a whole batch.
+        // Either all messages of a batch have metadata (a user or an event name) or none has, and an idempotency key covers a whole batch.
         let is_incompatible = |open: &Batch| key.is_some() || frame::is_annotated(&open.frames) == meta.is_empty();
         if self.open.get(subject).is_some_and(is_incompatible) {
             self.close(subject, subscription);
@@ -86,12 +89,12 @@ impl Inbound {
         }
     }
 
-    /// A message was dropped. The gap is reported once there is room again.
+    /// Records that a message was dropped. The gap is reported once the window has room again.
     pub(super) fn miss(&mut self, subject: &Arc<str>) {
         self.missed.insert(subject.clone());
     }
 
-    /// Tells the owner that messages arrive from here on.
+    /// Tells the channel's owner that messages arrive from now on, and that earlier ones may be missing.
     pub(super) fn report_gap(&mut self, subject: &str, subscription: &Subscription) {
         self.close(subject, subscription);
         for shard in subscription.shards() {

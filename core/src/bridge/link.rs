@@ -1,4 +1,6 @@
-//! The state machine of a node's link: which server to use, what to publish, and which incoming messages to accept.
+//! The state machine of the bridge (`WRS_BRIDGE`): which server to use, what to publish, and which incoming messages to accept.
+//!
+//! The *link* is the node's connection to the *broker*, which here means the external NATS or Redis server. The *host* does the I/O.
 
 use std::time::Duration;
 
@@ -21,7 +23,7 @@ use crate::peer_message::bridge::BridgeMessage;
 use crate::settings::{BridgeServer, BridgeSettings, Config};
 use crate::telemetry::event::LogEvent;
 
-/// The delay before a reconnect. A connection that lasts as long as the longest one resets it.
+/// The delay before a reconnect. It is reset by a connection that lasts at least as long as the maximum delay.
 pub(crate) const RECONNECT: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(5) };
 
 /// Messages to publish on one subject, in order.
@@ -32,7 +34,7 @@ pub struct Publication {
     frames: Bytes,
     /// The idempotency key of each message, if the batch has one.
     keys: Vec<String>,
-    /// The users that need quotes, by the index of their message.
+    /// The `WRS-User-Quoted` values for user names that start or end with white space, by the index of their message.
     quoted_users: BoxedMap<usize, String>,
     payload_max: usize,
 }
@@ -253,7 +255,7 @@ impl Link {
         publication
     }
 
-    /// The publications are written, apart from this many messages that the broker has refused.
+    /// Records that the publications were written, except for `refused` messages that the broker has rejected.
     pub fn on_published(&mut self, refused: u64) {
         if let Some((channel, count)) = self.sending.take() {
             self.reports.count_sent(count.saturating_sub(refused));
@@ -286,7 +288,7 @@ impl Link {
         }
     }
 
-    /// Whether the shards have fallen behind, so that another message would be dropped.
+    /// Whether the shards are so far behind that another incoming message would be dropped.
     pub fn is_full(&self) -> bool {
         self.inbound.is_full()
     }

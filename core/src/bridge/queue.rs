@@ -1,4 +1,5 @@
-//! What the shards send to the link, and the queue in which it waits.
+//! The outgoing side of the bridge to NATS or Redis (the *broker*): the shards' commands, and the queue in which they wait for the
+//! node's `Link`. The *weight* of a batch of messages is its size in bytes plus a fixed overhead.
 
 use std::collections::VecDeque;
 
@@ -14,13 +15,13 @@ pub(super) const QUEUE_BYTES_MAX: usize = 8 << 20;
 /// [`Queue::take_outgoing`] stops at this size.
 const OUTGOING_BYTES: usize = 256 << 10;
 
-/// A batch that a client of this node has published.
+/// A batch of messages that a client of this node has published, to be copied to the broker.
 #[derive(Debug)]
 pub(crate) struct Export {
     pub(crate) name: ChannelName,
     /// The digest of its idempotency key.
     pub(crate) key: Option<u128>,
-    /// Messages only, in a buffer of their own.
+    /// The messages as WebSocket frames, in a buffer that holds nothing else.
     pub(crate) frames: Bytes,
 }
 

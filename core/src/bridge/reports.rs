@@ -1,4 +1,4 @@
-//! The link's metrics and log events, both at a limited rate.
+//! The metrics and log events of the bridge to NATS or Redis (the *broker*). Both are rate-limited.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,7 +50,7 @@ pub(super) struct Reports {
     events: Vec<LogEvent>,
 }
 
-/// Makes an error fit for the log. A Redis server without `HELLO` repeats the command's arguments, which include the password.
+/// Sanitizes an error for the log. A Redis server without `HELLO` repeats the command's arguments, which include the password.
 pub(crate) fn redact(server: &BridgeServer, reason: &str) -> String {
     let password = server.password().map(|password| String::from_utf8_lossy(password.expose()));
     let reason = reason.split(", with args beginning with").next().unwrap_or(reason);
@@ -80,7 +80,7 @@ impl Reports {
         self.events.push(LogEvent(Event::BridgeConnected { url: server.url().to_owned() }));
     }
 
-    /// A connection or an attempt has ended. A failure is logged again only if its reason changes.
+    /// Records the end of a connection or a failed attempt. A failure is logged again only if its reason changes.
     pub(super) fn disconnected(&mut self, server: &BridgeServer, reason: &str) {
         let (url, reason) = (server.url().to_owned(), redact(server, reason));
         if std::mem::take(&mut self.metrics.is_connected) {
@@ -94,7 +94,7 @@ impl Reports {
         self.errors.add(redact(server, reason), 1);
     }
 
-    /// Returns what has changed, if it is time to report that.
+    /// Returns the counts since the last report if a report is due, or at once if the connection state has changed.
     pub(super) fn take_metrics(&mut self, now: Time) -> Option<LinkMetrics> {
         let is_connected = self.metrics.is_connected;
         let unchanged = LinkMetrics { is_connected, ..LinkMetrics::default() };

@@ -1,4 +1,4 @@
-//! The NATS subject or Redis channel of a channel name.
+//! Maps a channel name to the NATS subject or Redis channel on which the bridge (`WRS_BRIDGE`) exchanges its messages.
 
 use crate::base::name::{ChannelName, SEPARATOR};
 use crate::settings::{BridgeSettings, BridgeSystem};

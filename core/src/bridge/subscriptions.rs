@@ -1,4 +1,5 @@
-//! The subjects that the shards want, and how far each is subscribed on the current connection.
+//! The bridge's subscriptions at NATS or Redis (the *broker*): which subjects the shards need, and the state of each on the current
+//! connection. A *subject* is the broker's name for a bridged channel. Refused subscriptions are retried with backoff.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ enum State {
 #[derive(Debug)]
 pub(super) struct Subscription {
     name: ChannelName,
-    /// One entry per request. There are two while a name passes from a deleted channel to a new one.
+    /// The shard of each subscribe request. There are two entries while a name passes from a deleted channel to a new one.
     shards: Vec<ShardId>,
     state: State,
     /// How often the broker has refused it since it was last confirmed.
@@ -167,6 +168,7 @@ impl Subscriptions {
         }
     }
 
+    /// Updates whether the broker must be told about a subject, and forgets a subject that is neither wanted nor sent.
     fn review(&mut self, subject: &str) {
         let Some((subject, subscription)) = self.by_subject.get_key_value(subject) else { return };
         let (subject, is_wanted) = (subject.clone(), !subscription.shards.is_empty());

@@ -1,6 +1,8 @@
-//! What the control plane knows about the catalogue: how much data it holds, and which changes need a confirmation.
+//! The control plane's summary of the *catalogue*, the cluster's channel definitions: whether it holds data that joining another
+//! cluster would lose, and which changes need a confirmation.
 //!
-//! The shards are notified when every live node has applied a named channel's creation, or a channel's expiry.
+//! A *confirmation* tells the shards that every live node has applied a change. It is needed for a channel's expiry, and for the
+//! creation of a channel with a name or with more than the basic settings. Changes are identified by increasing numbers.
 
 use crate::base::id::ChannelId;
 use crate::model::catalogue::Outcome;
@@ -60,7 +62,7 @@ impl CatalogueStatus {
         }
     }
 
-    /// The snapshot with this number replaces all channels.
+    /// Records that the snapshot with this number replaces all channels.
     pub(super) fn note_snapshot(&mut self, number: u64, channels: &[(ChannelId, Channel)]) {
         self.channels = channels.len() as u64;
         for (_, channel) in channels {
@@ -68,20 +70,20 @@ impl CatalogueStatus {
         }
     }
 
-    /// The node has left its cluster, and discards that cluster's channels and revocations.
+    /// Forgets the channels and token revocations of the cluster that this node has left.
     pub(super) fn discard_data(&mut self) {
         self.channels = 0;
         self.has_revocations = false;
     }
 
-    /// The change or snapshot with this number contains a channel.
+    /// Records that the change or snapshot with this number contains `channel`, which may need a confirmation.
     pub(super) fn note_channel(&mut self, number: u64, channel: &Channel) {
         if !channel.is_basic() {
             self.last_change = number;
         }
     }
 
-    /// The change with this number deletes an expired channel.
+    /// Records that the change with this number deletes an expired channel, which needs a confirmation.
     pub(super) fn note_expiry(&mut self, number: u64) {
         self.last_change = number;
     }

@@ -1,4 +1,6 @@
-//! Decides which nodes to dial, and which links to keep.
+//! Decides which cluster nodes to dial (connect to), and which links to them to keep open.
+//!
+//! A link leads to a *session*, one continuous period in which a node is live. A node that restarts has a new session.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
-//! The commands that the control plane issues, and the other types in its interface.
+//! The commands that the control plane (cluster membership and the replicated log) issues to shard 0, and other types of its interface.
+//!
+//! A *change* is an entry of the log, such as a new channel. A *session* is one continuous period in which a node is a live member.
 
 use std::fmt;
 use std::sync::Arc;
@@ -113,7 +115,7 @@ impl Directive {
         matches!(self, Directive::Apply { command, .. } if !matches!(command, Command::Node(_)))
     }
 
-    /// Whether the log has applied it, and the shards have yet to.
+    /// Whether it carries a committed change or a snapshot that the shards have yet to apply.
     pub(super) fn changes_state(&self) -> bool {
         matches!(self, Directive::Apply { .. } | Directive::Restore(..))
     }
@@ -130,7 +132,7 @@ pub(crate) struct State {
     pub(crate) hooks: Vec<(ChannelId, HookId, Hook)>,
     /// The channels' scoped tokens.
     pub(crate) scoped_tokens: Vec<(ChannelId, ScopedToken)>,
-    /// By user.
+    /// The token revocations, by user.
     pub(crate) revocations: BoxedMap<Arc<str>, Revocation>,
     pub(crate) storage: StorageState,
     pub(crate) members: Members,

@@ -1,4 +1,4 @@
-//! Which node responds at which address, as far as this node has found out by dialing.
+//! Finds out which cluster node responds at an address, such as that of a seed or a member, by dialing it. Caches the results.
 
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::DialId;

@@ -1,6 +1,7 @@
-//! Sessions that have ended, but whose clients may still be connected.
+//! Tracks the node sessions that *linger*: they have ended, but their clients may still be connected.
 //!
-//! Those clients still count towards the client limits, so their slots must not be reused until they are closed.
+//! A *session* is one continuous period in which a node is a live member of the cluster. It ends, for example, when the node is evicted.
+//! Its clients count towards the client limits until they are closed, so their slots must not be reused before then.
 
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{NodeId, NodeSession};

@@ -315,7 +315,7 @@ impl Cluster {
         }
     }
 
-    /// Whether changes wait that the leader would take now.
+    /// Whether this node has unsent changes that the leader would accept now.
     pub(super) fn has_changes_to_send(&self) -> bool {
         self.proposals.has_unsent() && self.can_send() && self.leader_accepts_changes()
     }

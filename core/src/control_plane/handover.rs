@@ -1,8 +1,8 @@
-//! Hands over a node's histories before it stops or is removed.
+//! Moves a node's in-memory channel histories to other nodes before it stops or is removed, so that no message is lost.
 //!
-//! The leader logs that the node is stopping. That starts an epoch in which the node is live but is neither primary nor
-//! replica of any channel, so its copies move to other nodes while it still has them. It leaves once every node has
-//! reported that its histories are replicated in the current epoch.
+//! The set of live nodes determines which nodes hold a history, and each change of that set starts a new *epoch*. The leader logs that
+//! the node is stopping. That starts an epoch in which the node is live but is neither primary nor replica of any channel, so its copies
+//! move to other nodes while it still has them. It leaves once every node has reported that its histories are replicated in that epoch.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ impl Handover {
         self.is_wanted
     }
 
-    /// The next epoch starts with the copies of the current one.
+    /// Records that the copies on other nodes remain valid in the next epoch.
     pub(super) fn extend_spare_copies(&mut self) {
         self.has_spare_copies_in += 1;
     }
@@ -89,7 +89,8 @@ impl Cluster {
         !self.needs_handover(self.me.session) || !self.has_remaining_peer()
     }
 
-    /// Pusher's channels are in no catalogue, but their owners send webhooks, and would lose those of the moment in which they leave.
+    /// Whether a handover can be needed at all. Besides histories, that applies to Pusher's channels: they are not in the catalogue, but
+    /// their owners send webhooks, and an owner that left abruptly would lose those in progress.
     fn may_own_channels(&self) -> bool {
         let may_have_histories = self.catalogue.has_channels() && self.log_version >= HISTORIES_SINCE;
         self.handover.replicated.is_some() && (may_have_histories || self.config.pusher_hook.is_some())

@@ -1,4 +1,4 @@
-//! Lets the cluster continue without a node that has its links, but cannot do its work: its disk fails, or one of its shards has stalled.
+//! Lets the cluster continue without an *unhealthy* node: one that is connected, but whose disk fails or that has a stalled shard thread.
 //!
 //! Such a node tells the leader, which stops renewing its lease and evicts it like a silent node. A leader transfers leadership first.
 //! Both happen only if the healthy nodes form a majority. The node becomes live again once it has recovered.
@@ -28,8 +28,8 @@ impl Cluster {
         self.disk_health.failure().is_none() && !(self.has_stalled_shard && self.is_dispensable())
     }
 
-    /// Whether the other nodes can continue without this one, and lose nothing. A stalled shard copies no histories, so after another
-    /// node's departure it may have the only copy of some. The cluster must then wait for it. An evicted node has no copies.
+    /// Whether the other nodes can continue without this one, and lose no data. A stalled shard does not replicate its channel histories,
+    /// so after another node's departure it may have the only copy of some. The cluster must then wait. An evicted node has no copies.
     fn is_dispensable(&self) -> bool {
         !self.is_live() || (self.has_spare_copies() && self.do_others_form_majority())
     }
@@ -54,7 +54,7 @@ impl Cluster {
         is_majority(group, |node| works(node) && counts(node))
     }
 
-    /// Transfers leadership if this leader is unhealthy, once a majority has shown that they are not.
+    /// Transfers leadership if this leader is unhealthy, once a majority of the voters have shown that they are healthy.
     pub(super) fn step_down_if_unhealthy(&mut self) {
         let (Some(group), Some(leadership)) = (&self.group, &self.leadership) else { return };
         let entry = self.disk_health.failed_at_entry().unwrap_or(0).max(leadership.start);

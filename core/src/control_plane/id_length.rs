@@ -1,7 +1,7 @@
-//! Keeps a node from starting with another `WRS_ID_LENGTH` than its stored channels were created with.
+//! Refuses to start a node whose `WRS_ID_LENGTH` differs from the one that its stored channels were created with.
 //!
-//! Only the value of an id is stored, so another length would change how every id is spelled, and the old spellings would name
-//! nothing. The values show their length, because they are random.
+//! Only the numeric value of a channel id is stored. Another length would change the text of every id, so the ids that clients have
+//! would no longer be found. The original length is inferred from the size of the values, which are random.
 
 use std::collections::BTreeSet;
 
@@ -12,14 +12,14 @@ use super::{StartError, codec};
 use crate::base::id::ChannelId;
 use crate::model::catalogue::Command;
 
-/// The stored ids count as shorter if this many of their leading bits are 0, which happens by chance once in four billion times.
+/// A length is ruled out if the stored ids would have this many leading zero bits in total. The chance of that is one in four billion.
 const CONCLUSIVE_BITS: usize = 32;
 
 /// Returns the length of the ids, if that cannot be `configured`. A unit of the length is eight bits.
-fn other_length(ids: &BTreeSet<ChannelId>, configured: usize) -> Option<usize> {
+fn mismatched_length(ids: &BTreeSet<ChannelId>, configured: usize) -> Option<usize> {
     let needed = (ids.last()?.bits().max(1).ilog2() / 8 + 1) as usize;
     let is_possible = |length: &usize| *length >= needed && 8 * (length - needed) * ids.len() < CONCLUSIVE_BITS;
-    // A few ids can all start with zeros, so the default and the length of `wrs init` are likelier than one just below them.
+    // A few ids may all start with zeros by chance, so prefer the common lengths (the default and that of `wrs init`) if they fit.
     (!is_possible(&configured)).then(|| [4, 8].into_iter().find(is_possible).unwrap_or(needed))
 }
 
@@ -36,7 +36,7 @@ pub(super) fn check(boot: &Boot, snapshot: Option<&Decoded>, configured: usize) 
             _ => {}
         }
     }
-    other_length(&ids, configured).map_or(Ok(()), |stored| {
+    mismatched_length(&ids, configured).map_or(Ok(()), |stored| {
         Err(StartError::Stored(format!(
             "its channels have ids of length {stored}, which the configured length {configured} would change; set \
              WRS_ID_LENGTH={stored}"
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     fn check(ids: &[u128], configured: usize) -> Option<usize> {
-        other_length(&ids.iter().map(|bits| ChannelId::from_bits(*bits, 16)).collect(), configured)
+        mismatched_length(&ids.iter().map(|bits| ChannelId::from_bits(*bits, 16)).collect(), configured)
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! How far this node has come in the replicated log, and the numbers under which its shards know the changes.
+//! Tracks how much of the cluster's replicated log this node has applied, and maps log indexes to the numbers that its shards use.
 //!
 //! Raft identifies an entry by its *index*, which restarts in each cluster. The shards identify a change by its *number*,
 //! which keeps increasing when the node joins another cluster.

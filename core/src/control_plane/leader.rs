@@ -1,5 +1,8 @@
 //! Dispatches control messages, and implements the exchange between followers and the leader: lease requests, applied
 //! indexes and reports of unreachable nodes.
+//!
+//! A node serves clients only while it holds a *lease* from the leader. A *session* is one continuous period in which a node is *live*,
+//! that is, counted as a serving member. The leader *evicts* a node by ending its session.
 
 use std::time::Duration;
 
@@ -198,7 +201,7 @@ impl Cluster {
         if self.ended_sessions.is_closing_clients() {
             return;
         }
-        // Like any other node's, its earlier sessions may have been evicted before their clients were closed.
+        // The leader's own earlier sessions may also have been evicted before their clients were closed.
         self.end_lingering_of(node);
         if self.is_live() {
             return;

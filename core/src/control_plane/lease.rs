@@ -8,6 +8,8 @@
 //! a later eviction is always safe, so the nodes need not agree on that time.
 //!
 //! Invariant: a `Gone` is never applied while its session still holds a lease.
+//!
+//! A *session* is one continuous period in which a node is live, and `Gone` is the log entry that ends it, which *evicts* the node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

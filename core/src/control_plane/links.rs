@@ -1,4 +1,6 @@
-//! The control plane's view of its links: which are up, which are missing, and which are no longer needed.
+//! The control plane's view of its links (connections to other nodes): which are up, which are missing, and which are no longer needed.
+//!
+//! A link leads to a *session*, one continuous period in which a node is live. A *stall* is a period in which this process did not run.
 
 use std::net::SocketAddr;
 use std::time::Duration;

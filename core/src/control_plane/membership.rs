@@ -1,6 +1,9 @@
 //! Membership changes on the leader: joins, departures and removals, and the matching changes to Raft's configuration.
 //!
 //! The leader reconciles: it compares the actual state with the desired state, and proposes at most one step at a time.
+//!
+//! A *session* is one continuous period in which a node is live. It *lingers* after its end while its clients may still be connected.
+//! In a join, `asker` is the session of the node that wants to join.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -209,7 +209,7 @@ pub(crate) struct Cluster {
     departures: Departures,
     ended_sessions: EndedSessions,
     handover: Handover,
-    /// The longest stall of this node that has not been reported yet.
+    /// The longest stall (a period in which this process did not run) that has not been reported yet.
     stalled: Duration,
     /// The earliest time of the next automatic attempt to join or bootstrap a cluster.
     next_join_attempt: Time,
@@ -233,7 +233,7 @@ impl Cluster {
     /// The data directory cannot be used, or the settings contradict each other.
     pub(crate) fn new(config: &Arc<Config>, start: Start, now: Time) -> Result<Self, StartError> {
         let Start { mut random, address, port, stored, founders } = start;
-        let (node, session) = first_names(&mut random);
+        let (node, session) = first_ids(&mut random);
         let me = Introduction {
             node: founders.as_ref().map_or(node, |founders| founders.own),
             session,
@@ -601,7 +601,7 @@ impl Cluster {
         self.check_session();
     }
 
-    /// Has the clients closed after a long time without a lease, and ends the session if no lease can be expected.
+    /// Makes the shards close their clients after a long time without a lease, and ends the session if no lease can be expected.
     fn check_session(&mut self) {
         // The shards of a leaving node have no lease whose expiry they could watch.
         if !self.can_send() && !self.departures.is_leaving() {
@@ -693,7 +693,7 @@ impl Cluster {
     }
 
     /// Records that a `Directive::Post` to this session was dropped because the link is full.
-    pub(crate) fn unposted(&mut self, session: NodeSession) {
+    pub(crate) fn on_post_dropped(&mut self, session: NodeSession) {
         // Only proposals need an explicit resend. All other messages are repeated anyway.
         self.needs_resend |= self.leader.is_some_and(|leader| self.links.node_of(session) == Some(leader));
     }
@@ -715,7 +715,7 @@ impl Cluster {
 
 /// Generates the id of a node without a data directory, and its first session. These are the first values from
 /// [`Start::random`], so the other shards can derive them without a message.
-pub(crate) fn first_names(random: &mut Random) -> (NodeId, NodeSession) {
+pub(crate) fn first_ids(random: &mut Random) -> (NodeId, NodeSession) {
     (NodeId(draw(random)), NodeSession(draw(random)))
 }
 

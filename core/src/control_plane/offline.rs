@@ -1,4 +1,5 @@
-//! Converts between a catalogue and the control plane's stored formats, for backups. None of this involves a running cluster.
+//! Converts between a catalogue (the cluster's channel definitions) and the control plane's snapshots and log files, for backups and
+//! `wrs restore`. None of this involves a running cluster.
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ use crate::webhook::HookChange;
 const _: () =
     assert!(VERSION == 13, "a backup must claim the new version if its catalogue has anything that older ones misread");
 
-/// The snapshot of a catalogue, without members, in parts that each take little time.
+/// Iterates over the encoded snapshot of a catalogue, without the cluster's members. Each part is small, so encoding never blocks long.
 #[derive(Debug)]
 pub(crate) struct Export {
     catalogue: Catalogue,
@@ -51,7 +52,7 @@ impl Iterator for Export {
     }
 }
 
-/// Returns `None` if the bytes are invalid or have an unsupported version.
+/// Decodes the catalogue in a snapshot. Returns `None` if the bytes are invalid or have an unsupported version.
 pub(crate) fn read_snapshot(bytes: &Bytes) -> Option<Catalogue> {
     snapshot::read(bytes).map(|decoded| catalogue_of(decoded.state))
 }

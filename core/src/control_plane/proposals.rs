@@ -1,4 +1,4 @@
-//! Tracks the changes that this node's shards have proposed, until each has received exactly one outcome.
+//! Tracks the changes, such as new channels, that this node's shards have proposed for the Raft log, until each has exactly one outcome.
 //!
 //! A node gives each change a sequence number. The log applies the numbers of each live session once and in order, and
 //! ignores sessions that are not live, so a change can safely be resent. Its outcome is known unless a snapshot

@@ -33,8 +33,7 @@ impl ReadinessLog {
     /// Returns whether to log this explanation now, and if so remembers it.
     pub(super) fn take_line(&mut self, now: Time, reason: NotReady, explanation: &str) -> bool {
         let is_due = self.logged.as_ref().is_none_or(|(last, at)| {
-            // The reason for which a node waits for its seeds changes as they start, and the log must not keep an
-            // outdated one.
+            // The explanation changes as the seed nodes start, and the last line in the log must not be an outdated one.
             let is_outdated = reason == NotReady::Forming && last != explanation;
             is_outdated || now.since(*at) >= LOG_INTERVAL
         });

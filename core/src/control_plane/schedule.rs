@@ -1,4 +1,4 @@
-//! When the control plane runs its periodic checks. One run of them is a *tick*.
+//! When the control plane runs its periodic checks of the cluster, such as those for evictions and joins. One run of them is a *tick*.
 
 use std::time::Duration;
 

@@ -34,7 +34,7 @@ impl<K: Ord + Copy> Since<K> {
         }
     }
 
-    /// Moves all start times forward by the duration of a stall of this node.
+    /// Moves all start times forward by `stall`, a period in which this process was paused and that must not count.
     pub(super) fn postpone(&mut self, stall: Duration) {
         for since in self.0.values_mut() {
             *since = *since + stall;

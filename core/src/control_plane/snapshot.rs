@@ -22,8 +22,9 @@
 //! - 9: the revision and the creator of the preceding channel
 //! - 0x40: the preceding channel has `presenceState`
 //! - 0x41: the preceding channel is shared
+//! - 0x50: the feed settings of the preceding channel
 //! - 0x60: the options of a webhook of the preceding channel
-//! - 0x70: the record of the partition
+//! - 0x70: the state of the durable channels' storage (`StorageState`)
 //! - 0: the trailer, with the epoch, the members, the ended sessions whose clients may still be connected, the last
 //!   sequence number of each session and, from version 4, the stopping sessions
 
@@ -70,7 +71,7 @@ const HOOK_OPTIONS: u8 = 0x60;
 const STORAGE: u8 = 0x70;
 /// The maximum number of channels, scoped tokens and webhooks in one slice.
 const SLICE_CHANNELS: usize = 512;
-/// The prefix of a file in the data directory. A snapshot is built after room for it, so that storing it copies nothing.
+/// The size of a snapshot file's magic number and checksum. A snapshot's buffer reserves this prefix, so that storing it copies nothing.
 pub(super) const SEAL_BYTES: usize = 12;
 
 /// A snapshot under construction.

@@ -1,5 +1,5 @@
-//! The control plane's clock. Time during which this node was stalled does not count towards its timeouts for other
-//! nodes.
+//! The control plane's clock. It detects a *stall*, a period in which this process or its machine was not running. That time does not
+//! count towards this node's timeouts for other nodes, which would otherwise look unresponsive.
 //!
 //! Leases and the waits derived from them are not adjusted, because they protect against this node's pauses and need
 //! real time. The module `contact` keeps a leader from evicting nodes after a pause.
@@ -33,12 +33,12 @@ impl Cluster {
         }
     }
 
-    /// The control plane has not run since `since`, because the shards were loading the catalogue. That is not reported as a stall.
+    /// Resumes after a pause from `since`, in which the shards loaded the catalogue. Extends the timeouts, but reports no stall.
     pub(crate) fn resume(&mut self, now: Time, since: Time) {
         self.now = now;
         if now.since(since) >= STALL_MIN {
             self.postpone(now, now.since(since));
-            // Its writes have waited behind the catalogue.
+            // The control plane's disk writes were delayed by the loading, so the disk is not at fault.
             self.restart_disk_timeout(now);
         }
     }

@@ -1,4 +1,8 @@
 //! The encoding of [`StorageCommand`]s in the log, and of the [`StorageState`] in snapshots.
+//!
+//! Both concern durable channels. A `Founding` identifies the Raft group that stores them, and *tombstones* are the keys of deleted
+//! channels whose data that group has not purged yet. `LeaseKeyOffered` and the `Version…Used` commands change no state, and exist
+//! because the logs of earlier releases contain them.
 
 use bytes::{BufMut, BytesMut};
 use wrs_storage::protocol::Founding;

@@ -153,9 +153,9 @@ pub(crate) enum ControlMessage {
     },
     /// Requests a promise that the sender, and no other node, may bootstrap the cluster.
     RequestPromise,
-    /// Grants the promise that an `RequestPromise` requested.
+    /// Grants the promise that a `RequestPromise` requested.
     Promise,
-    /// Denies an `RequestPromise`, because this other node holds the promise.
+    /// Denies a `RequestPromise`, because this other node holds the promise.
     Promised(NodeId),
     /// Releases the receiver's promise. The sender is not bootstrapping a cluster now.
     Release,

@@ -1,4 +1,4 @@
-//! Dial scheduling and backoff for the expected peers.
+//! When to dial (connect to) the *expected* peers, which are the cluster nodes that this node must keep a link to.
 //!
 //! The node with the lower session id dials first. The other dials only if there is still no link after a delay, which
 //! avoids duplicate connections. The backoff is exponential and has jitter, so that nodes which failed together do not

@@ -1,4 +1,4 @@
-//! The reasons why a link closed or could not be established.
+//! The reasons why a link, the connection between two cluster nodes, closed or could not be established.
 
 use std::fmt;
 

@@ -207,8 +207,8 @@ impl PeerLinks {
         Ok(())
     }
 
-    /// A node has just linked. The cluster never reports the end of a session that crashed before it became live, so a node that
-    /// keeps crashing would otherwise fill the table of peers.
+    /// Forgets the long-unlinked sessions of a node that has just linked. The cluster never reports the end of a session that crashed
+    /// before it became live, so a node that keeps crashing would otherwise fill the table of peers.
     fn forget_earlier_sessions(&mut self, now: Time, node: NodeId) {
         self.peers.retain(|_, peer| {
             let is_same_node = peer.introduction.as_ref().is_some_and(|introduction| introduction.node == node);

@@ -1,4 +1,4 @@
-//! Splits the bytes of a connection into frames, and handles the frames of an established link.
+//! The receiving side of the links between cluster nodes: splits a connection's bytes into frames, and handles each kind of frame.
 
 use bytes::Bytes;
 
@@ -38,7 +38,7 @@ impl PeerLinks {
         }
     }
 
-    /// Returns the frame because of which the last call of `received` has closed a link, if it was intact and malformed.
+    /// Returns the malformed frame, if any, that made the last call of `received` close a link although its checksum was valid.
     #[inline]
     pub(crate) fn take_undecodable(&mut self) -> Option<Undecodable> {
         self.undecodable.take()

@@ -1,4 +1,7 @@
-//! The state of a connection, of a link and of a peer, and the order in which a link's frames are sent.
+//! The state of the connections between cluster nodes, and the order in which their frames are sent.
+//!
+//! A `Conn` is one socket. It becomes the `Link` to a peer when its handshake succeeds. A `Peer` outlives its links, and keeps the
+//! *reliable* messages, which are resent after a reconnect. *Best-effort* messages, or *posts*, overtake them and may be lost.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -159,7 +162,7 @@ impl Link {
         self.last_ping
     }
 
-    /// Counts sent bytes towards the window, and sends a probe if one is due. Returns `bytes` plus the probe's size.
+    /// Counts sent bytes towards the window, and sends a probe (a ping that measures delivery) if one is due. Returns all bytes sent.
     fn on_reliable_sent(&mut self, now: Time, bytes: u64, conn: &mut Conn, out: &mut Actions) -> u64 {
         self.window.on_sent(bytes);
         if !self.window.wants_probe() {

@@ -1,4 +1,4 @@
-//! Link status for `GET /cluster` and the metrics.
+//! The status of the links to other cluster nodes, for `GET /cluster` and the metrics.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -13,7 +13,7 @@ use crate::base::time::Time;
 /// The initial and minimum window size.
 const BYTES_MIN: u64 = 64 << 10;
 const BYTES_MAX: u64 = 64 << 20;
-/// Both directions add to the round-trip time. This additive increase lets the smaller window catch up with the larger.
+/// The additive increase of the window. Both directions share the round-trip time, and this lets the smaller window catch up.
 const BYTES_STEP: u64 = 16 << 10;
 /// The largest part of a message that is written at once.
 const PART_BYTES_MAX: u64 = 256 << 10;
@@ -35,7 +35,7 @@ pub(super) struct Window {
     size: u64,
     sent: u64,
     confirmed: u64,
-    /// Probes are at least a quarter of [`BYTES_MIN`] apart, so the window limits their number.
+    /// The probes that await a pong. They are at least a quarter of [`BYTES_MIN`] apart, so the window size bounds this queue.
     probes: VecDeque<Probe>,
 }
 
@@ -68,7 +68,7 @@ impl Window {
         self.sent - self.probes.back().map_or(self.confirmed, |probe| probe.sent) >= self.size / 4
     }
 
-    /// `stamp` is the ping's time in nanoseconds, and exceeds that of all earlier pings.
+    /// Records that a probe was sent. `stamp` is the ping's time in nanoseconds, and exceeds that of all earlier pings.
     pub(super) fn on_probe(&mut self, stamp: u64) {
         self.probes.push_back(Probe { stamp, sent: self.sent, in_flight: self.sent - self.confirmed });
     }

@@ -1,8 +1,8 @@
-//! The pace at which a stopping shard closes a crowd of clients.
+//! The rate at which a shard disconnects its clients during a graceful shutdown, or *drain*.
 //!
 //! Clients that are closed together reconnect together. Their handshakes would then delay every other new connection to the remaining
 //! nodes, such as that of a backend which publishes. Like the lame duck mode of NATS, the shard therefore closes them in batches at a
-//! fixed interval, and serves the others until it is their turn. The batches are larger if the time would not suffice otherwise.
+//! fixed interval, and keeps serving the rest. The batches are larger if the shutdown would otherwise miss its deadline.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Connects the control plane and the links to other nodes with the broker of shard 0. It contains no rules of its own.
+//!
+//! The control plane returns `Directive`s, which this module executes. *Siblings* are the node's other shards, and the *probe* is the
+//! request to `WRS_DOMAIN` that looks for other clusters.
 
 use std::sync::Arc;
 
@@ -25,16 +28,16 @@ use crate::settings::{Config, NodeAddress};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::{Counter, Gauge};
 
-/// The stream of the node's key that the control plane draws random numbers from.
+/// The random number stream of the control plane. All streams are derived from the node's key.
 pub(super) const CONTROL_STREAM: u64 = u64::MAX;
-/// The one for the links.
+/// The random number stream of the links.
 const LINKS_STREAM: u64 = u64::MAX - 1;
-/// The one for the key of the hash maps.
+/// The random number stream for the key of the hash maps.
 pub(super) const HASH_STREAM: u64 = u64::MAX - 2;
 /// The most messages to other nodes that wait for the end of an iteration.
 const BATCH_MAX: usize = 256;
 
-/// What only shard 0 has.
+/// The control plane and the links to other nodes, which run only on shard 0.
 pub(super) struct Control {
     cluster: Cluster,
     links: PeerLinks,
@@ -45,7 +48,7 @@ pub(super) struct Control {
     applied: Vec<u64>,
     /// The number of the last change that this shard has applied.
     applied_here: u64,
-    /// The control plane's ids for the dials of the links.
+    /// Maps the id that `links` gave a dial to the id under which the control plane requested it.
     dials: BoxedMap<DialId, DialId>,
     /// The pending request to `WRS_DOMAIN`.
     probe: Option<Probe>,
@@ -54,15 +57,15 @@ pub(super) struct Control {
     drained: usize,
     /// Whether the control plane was asked to leave the cluster.
     is_leaving: bool,
-    /// Whether the control plane's messages are withheld. See [`Control::stop`].
+    /// Whether the control plane's messages to other nodes are dropped. See [`Control::stop`].
     is_silent: bool,
     /// Whether the control plane or the links may have something to do.
     has_work: bool,
     /// Whether the control plane has had an input since it last ran. Most iterations only relay messages, and must not pay for Raft.
     has_cluster_work: bool,
-    /// Whether their output may wait for the end of the iteration, so that all its inputs share one message per node and one disk write.
+    /// Whether output may wait for the end of the iteration, so that all its inputs share one message per node and one disk write.
     wants_batching: bool,
-    /// Whether something does wait.
+    /// Whether any output is waiting for the end of the iteration.
     has_batch: bool,
     /// The next deadline of the control plane and the links. It is cached because hosts ask for it in every iteration.
     due: Option<Time>,
@@ -284,7 +287,7 @@ impl Control {
                 return operator::send_metrics(io, from, ticket);
             }
             ControlRequest::Replicated(epoch) => {
-                // It makes a tick due at the control plane's time, which is old on an idle node.
+                // `replicated` schedules a periodic check by the control plane's clock, which is out of date on an idle node.
                 self.cluster.advance(now);
                 self.cluster.replicated(epoch);
             }
@@ -311,7 +314,7 @@ impl Control {
         self.cluster.applied(now, self.applied.iter().copied().fold(self.applied_here, u64::min));
     }
 
-    /// The control plane acts on it with its next heartbeat.
+    /// Tells the control plane whether a sibling has stalled, and logs a new stall. The control plane reacts with its next heartbeat.
     fn report_stall(&mut self, io: &mut Io) {
         let stall = self.stalls.stall(io.cx.config.out_after());
         let has_changed = self.cluster.set_has_stalled_shard(stall.is_some());
@@ -389,7 +392,7 @@ impl Control {
             if !self.links.send_message(io.cx.now, node, &link_message) && io.broker.members().node_of(node).is_some() {
                 io.broker.metrics_mut().increase(Counter::MessageUnsendable, 1);
                 unsent = Some(node);
-                // The node will give no credit for it, and the window would shrink for good.
+                // The peer will never return credit for this message, so the flow control window would shrink permanently.
                 if let Some(bytes) = link_message.data() {
                     io.broker.on_link_message(&mut io.cx, PeerId::Node(node), LinkMessage::Credit { bytes });
                 }
@@ -492,7 +495,7 @@ impl Control {
             Directive::Post { .. } if self.is_silent => {}
             Directive::Post { session: node_session, bytes } => {
                 if !self.links.post(node_session, &bytes) {
-                    self.cluster.unposted(node_session);
+                    self.cluster.on_post_dropped(node_session);
                 }
             }
             Directive::Expect(peers) => self.links.expect(now, peers),
@@ -511,7 +514,7 @@ impl Control {
                 self.stalls.on_renewal(now, cx.config.out_after());
                 self.report_stall(io);
             }
-            // The siblings are notified once this shard has handled it.
+            // This node's session has ended. The siblings are notified once this shard has handled that.
             Directive::Out => broker.send_command(cx, FIRST_SHARD, NodeCommand::Out(broker.evictions() + 1)),
             Directive::NodeSession(node_session) => {
                 broker.send_command_to_all(cx, || NodeCommand::Session(node_session))
@@ -542,8 +545,8 @@ impl Control {
         self.cluster.begin_handover(now);
     }
 
-    /// This shard has drained. It leaves the cluster once its siblings have too, and once the other nodes have its histories or
-    /// the time `is_up`. Returns whether it has just started to.
+    /// Called when this shard has drained. Starts leaving the cluster once the siblings have drained too, and either the other nodes
+    /// have this node's histories or the time for that has run out (`is_up`). Returns whether this call started the departure.
     pub(super) fn leave_if_ready(&mut self, io: &mut Io, is_up: bool) -> bool {
         self.wants_batching = false;
         let has_handed_over = self.cluster.has_handed_over();
@@ -559,8 +562,8 @@ impl Control {
         leaves
     }
 
-    /// This shard stops, but a stalled sibling can keep the process running. The node would then keep its lease, and block the
-    /// cluster. So it becomes silent, unless the others need its vote.
+    /// Called when this shard stops. A stalled sibling can keep the process running, and the node would then keep its lease and block
+    /// the cluster. So the control plane sends no more messages, unless the other nodes need its vote.
     pub(super) fn stop(&mut self, io: &mut Io) {
         self.is_silent = self.cluster.do_others_form_majority();
         if !self.is_leaving && !self.cluster.has_handed_over() {

@@ -1,4 +1,5 @@
-//! Passes an input to its layer, and then each resulting event to its recipient until none is left.
+//! The event loop of a shard. Passes an input to the layer that it concerns (transport, protocol adapters, broker or control plane),
+//! and then delivers the events that the layers queue for each other until none is left.
 
 use super::control::Control;
 use super::drain::Drain;
@@ -52,7 +53,7 @@ impl Dispatcher<'_> {
         self.finish_input();
     }
 
-    /// `is_batching`: the control plane may delay its work for further inputs.
+    /// Prepares for an input, and checks the node's lease. With `is_batching`, the control plane may delay its work for further inputs.
     #[inline(always)]
     pub(super) fn begin_input(&mut self, is_batching: bool) {
         if self.control.as_ref().is_some_and(|control| control.has_work()) {
@@ -185,7 +186,7 @@ impl Dispatcher<'_> {
             if io.broker.run_inbox(&mut io.cx) || self.control.as_mut().is_some_and(|control| control.step(io)) {
                 continue;
             }
-            // The last batch may be for this shard.
+            // Flushing the broker's last batch of messages may give this shard more work.
             io.broker.flush(&mut io.cx);
             if io.broker.is_idle()
                 && !self

@@ -1,26 +1,28 @@
-//! Shutting a shard down.
+//! The phases of a shard's graceful shutdown, or *drain*, in their order. `shutdown.rs` performs the transitions.
 
 use super::close_batches::CloseBatches;
 use crate::base::time::Time;
 
+/// How far the shutdown has progressed. `until` is the time by which the shard must have stopped (`WRS_DRAIN_TIMEOUT`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Drain {
     No,
-    /// The shard serves until then, but reports that it is not ready (`WRS_DRAIN_DELAY`).
+    /// The shard still serves until this time, but reports that it is not ready (`WRS_DRAIN_DELAY`).
     Announced(Time),
-    /// The shard refuses new clients, and closes its clients in batches. It still serves the others and their requests, and stops by `until`.
+    /// The shard refuses new clients, and closes its clients in batches. It still serves the remaining clients and their requests.
     ClosingInBatches {
         until: Time,
         close_batches: CloseBatches,
         /// Where the next batch begins in the table of connections.
         position: usize,
     },
-    /// Only the shard's last batch is left. It waits for its siblings, because they share the port, but not beyond `latest`.
+    /// Only the last batch is left. The shard waits for the node's other shards, because they share the port, but not beyond `latest`.
     Waiting {
         until: Time,
         latest: Time,
     },
-    /// The shard accepts nothing new, and stops by `until`. `next` is its next step, unless it has drained before.
+    /// The shard accepts nothing new, and waits for its connections to close. `next` is the step that it takes if they are not closed
+    /// by the given time, or `None` once no step is left.
     Until {
         until: Time,
         next: Option<(Time, Step)>,
@@ -28,16 +30,16 @@ pub(super) enum Drain {
     Done,
 }
 
-/// The steps that end a drain in time, in their order.
+/// The increasingly forceful steps that make a drain end by its deadline, in their order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Step {
     /// The shard stops waiting for other nodes, and responds to its pending requests.
     LastCall,
-    /// It aborts the remaining connections, because the node cannot leave its cluster while it has any.
+    /// The shard aborts the remaining connections, because the node cannot leave its cluster while it has any.
     Abort,
-    /// It has more of them than one iteration may abort.
+    /// The shard continues to abort connections, because there were too many for one iteration of the event loop.
     AbortMore,
-    /// It stops, even if the cluster has not confirmed the departure.
+    /// The shard stops, even if the cluster has not confirmed the node's departure.
     GiveUp,
 }
 

@@ -1,7 +1,8 @@
-//! Spreads the catalogue of a node that starts over many iterations of the event loop.
+//! Loads the catalogue (the channel definitions) of a starting node in steps, so that a large one does not block the event loop.
 //!
-//! A node that is not live applies one step of changes per iteration. If more are left, its control plane pauses until all are applied,
-//! so it never decides on a part of the catalogue. The links and the health checks are served meanwhile.
+//! A *step* is the limited number of changes that one iteration may apply while the node is not *live*, that is, not yet a serving
+//! member of its cluster. If more changes are left, the control plane pauses until all are applied, so that it never decides on an
+//! incomplete catalogue. Links to other nodes and health checks are served meanwhile.
 //!
 //! A live node applies its changes at once. It serves clients, which must not see a part of a snapshot, and its lease needs the control
 //! plane.
@@ -16,15 +17,15 @@ use crate::protocol::io::Io;
 #[derive(Debug)]
 pub(super) struct Pause {
     pub(super) since: Time,
-    /// The operators' requests, which would be decided on a part of the catalogue. Each belongs to a pending request.
+    /// Operators' requests that wait for the complete catalogue. Each belongs to a pending API request, which limits their number.
     pub(super) requests: Vec<ControlRequest>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Loading {
-    /// The changes of the current step.
+    /// The number of changes applied in the current step.
     applied: usize,
-    /// The iteration of the last change.
+    /// When the last change was applied.
     changed_at: Time,
     restoration: Option<Box<Restoration>>,
     pause: Option<Pause>,

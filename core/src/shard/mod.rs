@@ -31,7 +31,7 @@ use crate::broker::router::membership::Membership;
 use crate::broker::router::table::SubscriptionTable;
 use crate::client_memory::ClientMemory;
 use crate::context::{Cx, Env};
-use crate::control_plane::{Founders, VERSION, first_names};
+use crate::control_plane::{Founders, VERSION, first_ids};
 use crate::effect::Actions;
 use crate::input::Input;
 use crate::model::members;
@@ -131,7 +131,7 @@ impl Shard {
     /// Handles one input and appends the resulting actions to `out`. `now` must not go backwards.
     #[inline]
     pub fn handle(&mut self, now: Time, input: Input<'_>, out: &mut Actions) {
-        // This follows every delivery, and nothing results from a client that keeps up.
+        // `Flushed` follows every delivery, and needs no action if the client keeps up.
         if matches!(input, Input::Flushed { conn, unsent } if self.transport.flushed_steadily(conn, unsent)) {
             // This variant owns nothing, and dropping it can cost a call per delivery.
             std::mem::forget(input);
@@ -200,7 +200,7 @@ impl Shard {
         self.adapters.serves_http2().then(|| Http2Limits::of(&self.config))
     }
 
-    /// Whether a connection is open, and no layer has a cause to pause it.
+    /// Whether a connection is open, and no layer has a reason to pause it.
     pub(crate) fn must_be_read(&self, conn: ConnId) -> bool {
         self.transport.is_ready_for_input(conn) && !self.broker.has_pause_cause(conn)
     }
@@ -257,7 +257,7 @@ fn first_router(
     config: &Config,
     founders: Option<Founders>,
 ) -> Router {
-    let (node, node_session) = first_names(&mut Random::stream(key, CONTROL_STREAM));
+    let (node, node_session) = first_ids(&mut Random::stream(key, CONTROL_STREAM));
     let members = founders.as_ref().map(Founders::table).unwrap_or_default();
     let mut router = Router::new(Membership::new(here, config.shards, node_session, members), config);
     router.table = SubscriptionTable::with_key(hash_key);

@@ -1,4 +1,6 @@
-//! Operators' requests to the control plane, and the node's status as they see it.
+//! Serves the cluster administration API on shard 0: `GET /cluster`, requests to join, remove and recover, and the node's gauges.
+//!
+//! A request arrives from the shard that has the operator's connection. A `Ticket` is the id that matches a response to its request.
 
 use std::time::Duration;
 
@@ -42,7 +44,7 @@ impl Operators {
         self.joins.first().map(|(_, deadline)| *deadline)
     }
 
-    /// Returns whether the control plane has something to do for it.
+    /// Starts an operation. Returns true if it was passed to the control plane, and false if it already has its response.
     pub(super) fn start(
         &mut self,
         io: &mut Io,
@@ -83,7 +85,7 @@ impl Operators {
         }
     }
 
-    /// Returns whether any join has got its response.
+    /// Responds to the joins for which this node is now ready, or whose deadline has passed. Returns whether there were any.
     pub(super) fn respond_to_joins(&mut self, io: &mut Io, cluster: &Cluster, peer_links: &PeerLinks) -> bool {
         let (now, is_serving, before) = (io.cx.now, io.broker.are_all_serving(&io.cx), self.joins.len());
         let is_ready = is_serving && io.broker.was_replicated() && !io.broker.is_replica_starting();

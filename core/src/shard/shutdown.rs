@@ -1,4 +1,7 @@
-//! The steps of a drain.
+//! Performs a shard's graceful shutdown, or *drain*, through the phases that `drain.rs` defines.
+//!
+//! The shard reports that it is not ready, closes its clients in batches, stops listening, and aborts the connections that remain near
+//! the deadline. Shard 0 stops last: it waits for its *siblings*, the node's other shards, and for the node to leave the cluster.
 
 use super::close_batches::CloseBatches;
 use super::dispatch::Dispatcher;
@@ -17,7 +20,7 @@ use crate::telemetry::metrics::Gauge;
 pub(super) const ABORTS_PER_ITERATION: usize = 1_024;
 
 impl Dispatcher<'_> {
-    /// Handles `Input::Drain`. A second one changes nothing.
+    /// Handles `Input::Drain`. Does nothing if the drain has already started.
     pub(super) fn start_drain(&mut self) {
         if *self.drain != Drain::No {
             return;
@@ -37,7 +40,7 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// The node cannot continue: its clients are sent to other nodes, and it stops.
+    /// Handles a fatal error of the node: sends its clients to other nodes, and drains without `WRS_DRAIN_DELAY`.
     pub(super) fn fail(&mut self) {
         self.io.broker.fail(&mut self.io.cx);
         self.adapters.on_node(&mut self.io, NodeEvent::Unavailable);
@@ -45,7 +48,7 @@ impl Dispatcher<'_> {
         self.continue_drain();
     }
 
-    /// The drain's timer is due.
+    /// Advances the drain. Called when its timer is due.
     pub(super) fn continue_drain(&mut self) {
         let now = self.io.cx.now;
         let config = self.io.cx.config;
@@ -59,7 +62,7 @@ impl Dispatcher<'_> {
             }
             &mut Drain::Waiting { until, .. } => self.close_last_batch(until),
             Drain::Until { until, next: next @ Some((_, Step::LastCall)) } if now < *until => {
-                // These responses need only to be written, so the departure gets most of the remaining time.
+                // The last responses only have to be written, so leaving the cluster gets three quarters of the remaining time.
                 *next = Some((now + until.since(now) / 4, Step::Abort));
                 self.adapters.on_node(&mut self.io, NodeEvent::LastCall);
             }
@@ -83,7 +86,8 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// Whether this node still serves, and its clients have another server. Otherwise pacing would only delay the restart.
+    /// Whether closing clients in batches is useful: this node still serves, and they have another server to reconnect to. Otherwise
+    /// it would only delay the restart.
     fn can_pace(&self) -> bool {
         let (broker, now) = (&*self.io.broker, self.io.cx.now);
         let (members, own) = (broker.members(), broker.addr().0);
@@ -108,7 +112,7 @@ impl Dispatcher<'_> {
         if can_pace { self.on_shard_at_last_batch() } else { self.close_last_batch(until) }
     }
 
-    /// This shard or a sibling has only its last batch left.
+    /// Counts a shard of this node that has only its last batch left. Once all shards have reached it, closes this shard's last batch.
     pub(super) fn on_shard_at_last_batch(&mut self) {
         let cx = &mut self.io.cx;
         cx.env.shards_at_last_batch += 1;
@@ -119,7 +123,7 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// The shard accepts nothing new, and closes all connections.
+    /// Stops listening, and has the adapters close all remaining connections.
     fn close_last_batch(&mut self, until: Time) {
         let io = &mut self.io;
         io.cx.out.emit(Effect::StopListening);

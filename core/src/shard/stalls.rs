@@ -1,16 +1,17 @@
-//! Notices that another shard of this node has stopped running.
+//! Detects a stalled shard, that is, one whose thread has stopped running, so that the cluster can evict its node.
 //!
-//! Shard 0 alone renews the node's lease. If it continued while a sibling stands still, the whole cluster would wait for that sibling's
-//! channels, and no change would be confirmed. So the siblings acknowledge each renewal, and shard 0 measures how long they are silent.
+//! Shard 0 alone renews the lease that lets the node serve clients. If it kept doing so while a *sibling* (another shard of the node) is
+//! stalled, the whole cluster would wait for that sibling's channels, and no change would be confirmed. So the siblings acknowledge each
+//! renewal, and shard 0 measures how long they are silent. `patience` is the longest silence that does not count as a stall.
 
 use std::time::Duration;
 
 use crate::base::id::ShardId;
 use crate::base::time::Time;
 
-/// The time between two renewals counts as at most this fraction of the patience. A pause of the whole process, or a time without a
+/// The gap between two renewals adds at most `patience / GAP_DIVISOR` to a silence. A pause of the whole process, or a period without a
 /// lease, therefore does not look like the stall of one shard.
-const STEP_DIVISOR: u32 = 4;
+const GAP_DIVISOR: u32 = 4;
 
 #[derive(Debug)]
 pub(super) struct StallWatch {
@@ -24,9 +25,9 @@ impl StallWatch {
         StallWatch { silences: vec![Duration::ZERO; siblings], last_renewal: Time::ZERO }
     }
 
-    /// A renewal is sent to the siblings.
+    /// Records that a renewal is sent to the siblings, and adds the time since the previous one to their silences.
     pub(super) fn on_renewal(&mut self, now: Time, patience: Duration) {
-        let step = now.since(self.last_renewal).min(patience / STEP_DIVISOR);
+        let step = now.since(self.last_renewal).min(patience / GAP_DIVISOR);
         self.last_renewal = now;
         self.silences.iter_mut().for_each(|silence| *silence = silence.saturating_add(step));
     }

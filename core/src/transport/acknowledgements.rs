@@ -1,10 +1,10 @@
-//! What the acknowledgements of TCP say about a client.
+//! Uses TCP acknowledgements, as the host reports them, to tell a slow client from a dead one before a ping timeout closes it.
 //!
 //! A ping cannot overtake the bytes before it, so a slow reader responds late and must be judged by its acknowledgements. But a proxy
 //! acknowledges whatever fits into its buffers, even if the client behind it has vanished. Behind a proxy, a WebSocket is therefore
 //! judged as follows:
 //!
-//! - Progress on a connection that had a backlog proves that the client reads, because full buffers make room only then.
+//! - Progress on a connection that had a *backlog* (unsent output) proves that the client reads, because only that empties full buffers.
 //! - Other acknowledgements prove nothing. The ping may still be on its way from the proxy, or wait for a busy client, so every such
 //!   client gets more time for its pong.
 
@@ -15,14 +15,14 @@ use crate::base::time::Time;
 use crate::context::Cx;
 
 impl Transport {
-    /// The connection's other end is a proxy.
+    /// Records that the connection's other end is a proxy.
     pub(crate) fn record_proxy(&mut self, conn: ConnId) {
         if let Some(session) = self.sessions.get_mut(conn) {
             session.read_rate.outflow.record_proxy();
         }
     }
 
-    /// Handles `Input::Taken`. Its host reports no backlog, so all progress has to count as activity.
+    /// Handles `Input::Taken`, the total of acknowledged bytes. That input reports no backlog, so all progress has to count as activity.
     pub(crate) fn taken(&mut self, now: Time, conn: ConnId, bytes: u64) {
         if let Some(Phase::Client(client) | Phase::Stream(client)) =
             self.sessions.get_mut(conn).map(|session| &mut session.phase)

@@ -1,4 +1,7 @@
-//! Timeouts and heartbeats of connections.
+//! Connection timeouts, WebSocket pings, and heartbeats on streaming responses.
+//!
+//! A timer that fires very late means that the node has *stalled*: its process was paused or overloaded, and may not have read the
+//! client's input. The connection then gets more time instead of being closed.
 
 use ::http::StatusCode;
 use bytes::BytesMut;
@@ -40,7 +43,7 @@ impl Transport {
 }
 
 impl Connections<'_> {
-    /// Until when a client that is closed now may read what is queued. At the end of a stream that can be a whole page of messages.
+    /// The deadline for a client that is closed now to read its queued output. After `STREAM_CLOSED` that can be a whole page of history.
     pub(super) fn close_deadline(&self, code: CloseCode) -> Time {
         let config = self.cx.config;
         match code {
@@ -129,7 +132,7 @@ impl Connections<'_> {
         if !is_silent {
             session.spared = false;
         } else if !has_stalled || std::mem::replace(&mut session.spared, true) {
-            // A ping behind unsent data means a slow client, which gets as long as the reader of a response.
+            // If the ping waits behind unsent data, the client is slow. It gets `WRS_KEEPALIVE_TIMEOUT`, like the reader of a response.
             if session.unsent == 0 {
                 self.emit(TransportEvent::Close(session.conn, CloseCode::POLICY, "ping timeout"));
             } else if silence >= self.cx.config.keepalive_timeout {

@@ -1,4 +1,4 @@
-//! Emulated connections, through which an adapter acts as a client of its own shard.
+//! Emulated connections, through which a protocol adapter, such as that of SockJS, acts as a client of its own shard.
 //!
 //! Such a connection has no socket. The adapter feeds its input, and gets the actions for it in place of the host. Every check and
 //! limit of a real connection therefore applies to it.
@@ -10,7 +10,7 @@ use super::table::FIRST_EMULATED;
 use super::{Connections, Transport, TransportEvent};
 use crate::base::id::ConnId;
 
-/// Allocates the ids.
+/// Allocates the ids of emulated connections.
 #[derive(Debug, Default)]
 pub(super) struct Emulated {
     free: Vec<ConnId>,
@@ -46,7 +46,7 @@ impl Transport {
 }
 
 impl Connections<'_> {
-    /// End it with [`Connections::closed`].
+    /// Opens an emulated connection for a client at `from`. End it with [`Connections::closed`].
     pub(crate) fn open_emulated(&mut self, from: IpAddr) -> ConnId {
         let conn = self.state.emulated.allocate();
         let mut session = Box::new(Session::new(self.cx.now, conn, from));

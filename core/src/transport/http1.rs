@@ -1,4 +1,4 @@
-//! Writes HTTP/1.1 responses.
+//! Writes HTTP/1.1 responses: complete ones, and *streamed lists*, such as `GET /channels`, which are sent in chunks as the client reads.
 
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ use crate::codec::http::{Dated, ResponseFraming};
 /// A streamed list continues when fewer bytes than this are unsent.
 const LIST_LOW_WATER: usize = 64 << 10;
 
-/// One request, as long as its response is due.
+/// Identifies a request that awaits its response.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StreamId {
     conn: ConnId,
@@ -75,7 +75,7 @@ impl Connections<'_> {
         // On a new connection, the retry of a refused client can reach another node.
         let is_refused = self.cx.has_drain_deadline() && response.status == http::StatusCode::SERVICE_UNAVAILABLE;
         let framing = if self.cx.is_draining() || is_refused { framing.closing() } else { framing };
-        session.owes_from(self.cx.now);
+        session.start_read_timer(self.cx.now);
         match self.state.response_options.remove(session.conn) {
             None => self.send_response(session, framing, response),
             Some(Entry { translation: Some(translation), .. }) => {
@@ -125,7 +125,7 @@ impl Connections<'_> {
         }
     }
 
-    /// The body of an error gets no warnings.
+    /// Sends a response with API warnings in its headers or its JSON body. The body of an error gets no warnings.
     #[cold]
     fn send_with_warnings(
         &mut self,
@@ -158,7 +158,7 @@ impl Connections<'_> {
     pub(super) fn interrupt(&mut self, session: &mut Session, problem: Problem) {
         session.cors = Cors::Silent;
         self.emit(TransportEvent::Refused(session.conn, Box::new(problem.clone())));
-        self.respond_on(session, session.late_terms(), &problem.into_response());
+        self.respond_on(session, session.interrupt_framing(), &problem.into_response());
     }
 
     fn end_response(&mut self, session: &mut Session, keep_alive: bool) {
@@ -173,7 +173,7 @@ impl Connections<'_> {
     /// Sends part of a response, which the client must read at the minimum rate.
     pub(crate) fn send_part(&mut self, conn: ConnId, bytes: Bytes) {
         self.with(conn, |this, session| {
-            session.owes_from(this.cx.now);
+            session.start_read_timer(this.cx.now);
             this.send_on(session, bytes);
         });
     }

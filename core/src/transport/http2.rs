@@ -1,4 +1,5 @@
-//! HTTP/2 connections and their streams. The host does the framing, and each stream is a session that serves one request.
+//! HTTP/2 connections and their streams. The host does the framing. Each stream has its own `Session`, the state that the transport
+//! keeps per connection, and serves one request.
 //!
 //! The connection has a session too. It is idle while it has no streams, so keep-alive treats it like any other.
 
@@ -115,7 +116,7 @@ impl Http2 {
         bytes.saturating_sub(std::mem::replace(&mut connection.acknowledged, bytes))
     }
 
-    /// A stream has become a client, whose number is limited.
+    /// Releases the memory charge of a stream that has become a client, because the limits on clients apply to it from now on.
     pub(super) fn release_charge(&mut self, stream: ConnId) {
         if let Some(stream) = self.streams.get_mut(&stream) {
             stream.charge.resize(0);
@@ -136,7 +137,7 @@ impl Transport {
 
     /// A client may open many streams and send their bodies one after another, so the progress of an upload also counts for the
     /// later ones on its connection. It does not count for earlier ones, or a busy connection could keep a stalled stream forever.
-    /// Streams that hold more memory share the new `bytes`, so that they need the same total rate as on separate connections.
+    /// Streams that hold more than `QUEUED_BYTES_MAX` share the new `bytes`, so they need the same total rate as on separate connections.
     pub(super) fn excuse_later_uploads(&mut self, now: Time, stream: ConnId, rate: UploadRate, bytes: usize) {
         if now.since(rate.started) < QUICK_UPLOAD {
             return;
@@ -272,7 +273,7 @@ impl Connections<'_> {
         }
         if connection.streams.is_empty() {
             self.with(conn, |_, parent| {
-                parent.owes_from(now);
+                parent.start_read_timer(now);
                 parent.on_response(now);
             });
             if self.cx.is_draining() {

@@ -1,4 +1,5 @@
-//! Splits a connection's input into requests and WebSocket data, and holds what cannot be handled yet.
+//! Splits a connection's input into HTTP requests and WebSocket data. Bytes that cannot be handled yet, such as a pipelined request,
+//! are *held*: they stay in the connection's buffer until a later read.
 //!
 //! A read starts with one of the `begin_` methods, continues with [`Transport::parse`] or a `MessageReader`, and ends with
 //! [`Connections::end_read`].
@@ -15,7 +16,7 @@ use crate::context::Cx;
 use crate::effect::Effect;
 use crate::telemetry::metrics::Counter;
 
-/// Why input is handled.
+/// What has triggered a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Cause {
     /// Bytes have arrived. The connection may have been waiting for memory.
@@ -26,14 +27,15 @@ pub(crate) enum Cause {
     Responded {
         was_paused: bool,
     },
+    /// A pause for the message rate limit has ended.
     RateAllows,
 }
 
-/// The start of a read.
+/// Which bytes the caller must handle in a read that has just begun.
 pub(crate) enum Begin {
     /// Handle the new bytes where they are.
     Direct(Cause),
-    /// Handle these bytes, which start with earlier ones.
+    /// Handle this buffer, which has the held bytes followed by the new ones.
     Held(Cause, Vec<u8>),
     /// There is nothing to handle.
     Done,
@@ -57,7 +59,7 @@ impl Transport {
         self.sessions.get(conn).map_or(0, Session::upload_seconds)
     }
 
-    /// Looks at the next bytes. `body_max` gives the limit for the body of a request, and the trust in its sender.
+    /// Classifies or parses the next bytes. `body_max` returns a request's body size limit, and whether its sender is authenticated.
     #[inline]
     pub(crate) fn parse(
         &mut self,
@@ -132,7 +134,7 @@ impl Connections<'_> {
     pub(crate) fn begin_delayed(&mut self, conn: ConnId, is_throttled: bool) -> Option<(Cause, Vec<u8>)> {
         let held = self.with(conn, |this, session| {
             if let Phase::Client(client) = &mut session.phase {
-                // Its held input may decompress to a thousand times its size, so it waits while its messages cannot be passed on.
+                // Held input may decompress to a thousand times its size, so it stays held while the broker throttles the client.
                 let is_blocked = client.inflates && this.cx.config.message_rate_max == 0 && is_throttled;
                 client.resume = is_blocked.then(|| this.cx.now + BLOCKED_INTERVAL);
                 if is_blocked {
@@ -186,7 +188,7 @@ impl Connections<'_> {
     }
 }
 
-/// How often a client with compressed input that waits checks whether its messages can be passed on.
+/// How often a client with held, compressed input is checked for whether the broker still throttles it.
 const BLOCKED_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Takes a session's held input, unless it is paused.

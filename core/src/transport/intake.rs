@@ -58,7 +58,7 @@ enum Stage {
 #[derive(Debug)]
 struct Entry {
     stage: Stage,
-    /// The trust level changes only while the entry is unreserved.
+    /// Whether the sender has verified credentials. It changes only while the entry is unreserved.
     trust: Trust,
     buffered: Buffered,
     /// When the message began, moved forward by the time for which the node did not read it.
@@ -98,7 +98,7 @@ pub(super) struct Intake {
     memory: ClientMemory,
     message_bytes_max: usize,
     entries: BTreeMap<ConnId, Entry>,
-    /// Waiting connections of each kind, oldest first.
+    /// The waiting connections of each trust level, oldest first.
     queue: BTreeSet<(Trust, Time, ConnId)>,
     reservations: Reservations,
     /// Complete messages that are on their way to another shard or node.
@@ -180,7 +180,7 @@ impl Intake {
             (_, None) if self.memory.has_room(Level::Waiting) => Verdict::Continue,
             (_, None) => Verdict::Refuse,
             _ if self.memory.is_relaxed() => Verdict::Continue,
-            // With another reservation it would only hold up the queue again.
+            // A slow sender that got another reservation would only delay the queue again.
             _ if is_slow && self.memory.has_room(Level::Slow) => Verdict::Continue,
             _ if (is_small || self.is_first(trust)) && self.is_within_share(conn) && self.reserve(conn) => {
                 Verdict::Continue
@@ -207,7 +207,7 @@ impl Intake {
         Verdict::Wait
     }
 
-    /// The connection of each kind that has waited longest.
+    /// The connection of each trust level that has waited longest.
     fn oldest(&self) -> [Option<(Time, ConnId)>; 2] {
         [Trust::Verified, Trust::Unverified].map(|trust| {
             let first = self.queue.range((trust, Time::ZERO, ConnId { index: 0, generation: 0 })..).next();

@@ -2,6 +2,9 @@
 //!
 //! Adapters act on a connection by its id, through [`Connections`]. A call about a connection that has closed does nothing. What
 //! the transport needs from the layers above comes back as a [`TransportEvent`].
+//!
+//! A *session* is the state of one connection or HTTP/2 stream. It becomes a *client* when its request is accepted as a WebSocket, a
+//! streaming response or a raw byte stream. An *adapter* implements one client protocol.
 
 mod acknowledgements;
 mod deadlines;
@@ -59,7 +62,7 @@ use table::Sessions;
 pub(crate) struct ClientInfo {
     pub(crate) adapter: AdapterId,
     pub(crate) sender: Sender,
-    /// The address that it counts towards.
+    /// The IP address under which the client is counted for limits.
     pub(crate) from: IpAddr,
 }
 
@@ -83,7 +86,7 @@ pub(crate) enum TransportEvent {
     Refused(ConnId, Box<Problem>),
     /// The transport has closed a connection from this address without a response: the reason, and a description.
     Dropped(IpAddr, &'static str, Cow<'static, str>),
-    /// An overflow connection was refused.
+    /// A connection was refused because file descriptors are running out.
     OutOfFiles(RoomFor),
     /// The connection is gone, with its client if that was not closed before.
     Closed(ConnId, Option<ClientInfo>),
@@ -215,7 +218,7 @@ impl Transport {
         Some(ConnectionState { is_stream: matches!(phase, Phase::Stream(_)), connected, unsent })
     }
 
-    /// What a WebSocket client is limited to, if anything.
+    /// The client's restriction, such as receive-only, if it lacks full access to its channel.
     pub(crate) fn restriction(&self, conn: ConnId) -> Option<Only> {
         self.sessions.get(conn)?.client()?.only
     }
@@ -243,7 +246,7 @@ impl Transport {
         }
     }
 
-    /// Sets how a connection's next messages compete for memory.
+    /// Sets whether a connection has verified credentials, which gives its next messages priority when memory is short.
     pub(crate) fn set_trust(&mut self, conn: ConnId, trust: Trust) {
         if let Some(session) = self.sessions.get_mut(conn) {
             session.framing.set_trust(trust);
@@ -321,12 +324,12 @@ impl<'a> Connections<'a> {
         self.metrics.set_gauge(Gauge::Connections, sockets as u64);
     }
 
-    /// Handles `Input::Flushed`. Like the next three, returns false if the connection is not a client's.
+    /// Handles `Input::Flushed`. Like `ended`, `closed` and `broken`, returns false if the transport does not own the connection.
     pub(crate) fn flushed(&mut self, conn: ConnId, unsent: usize) -> bool {
         let Some(mut session) = self.state.sessions.take(conn) else { return false };
         if session.role == Role::Http2Connection {
             // The host has queued these bytes itself.
-            session.owes_from(self.cx.now);
+            session.start_read_timer(self.cx.now);
         }
         session.on_flushed(self.cx.now, unsent, self.cx.config);
         // Its last response may have been in progress when the drain began.
@@ -502,7 +505,7 @@ impl<'a> Connections<'a> {
         });
     }
 
-    /// The current request has its response.
+    /// Schedules the input that has waited for the response to the current request.
     fn continue_input(&mut self, session: &Session) {
         if self.state.reading != Some(session.conn)
             && (!session.held.is_empty() || session.pauses.request || session.is_at_end_of_file())
@@ -530,8 +533,8 @@ pub(crate) struct ClientOptions {
     pub(crate) is_anonymous: bool,
 }
 
-/// Arms a session's deadline if that has come nearer. A later one is found when the armed one fires, so frequent activity moves
-/// no timer.
+/// Sets a session's timer if its deadline is now earlier. A later deadline is noticed when the old timer fires, so frequent activity
+/// moves no timer.
 #[inline(always)]
 fn arm(deadlines: &mut Timers<ConnId>, session: &mut Session, config: &Config) {
     if let Some(at) = session.next_deadline(config)

@@ -1,4 +1,6 @@
-//! What a connection remembers of the host's reports about its output. `acknowledgements` explains how they are judged.
+//! Per-connection state for deciding whether TCP acknowledgements prove that a client is alive.
+//!
+//! A reverse proxy acknowledges data even if the client behind it has vanished. `acknowledgements.rs` has the rules that use this state.
 
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Outflow {
@@ -17,7 +19,7 @@ impl Outflow {
         self.is_proxied
     }
 
-    /// Returns whether the connection had a backlog at the previous report.
+    /// Records whether the host reports a backlog of unsent output now. Returns whether it did so at the previous report.
     pub(super) fn record_backlog(&mut self, has_backlog: bool) -> bool {
         std::mem::replace(&mut self.had_backlog, has_backlog)
     }

@@ -2,7 +2,7 @@
 //!
 //! - **Input** (`WRS_CLIENT_MEMORY`): [`Intake`] decides which connections are paused, resumed and refused.
 //! - **Unsent output** (`WRS_MAX_UNSENT`): with a large backlog, less output is prepared for each connection. At the limit, the shard
-//!   that holds most closes the connections with the largest backlog. Shared bytes are freed only with their last connection, so each
+//!   with the most closes the connections with the largest backlog. Shared bytes are freed only with their last connection, so each
 //!   iteration that still finds too much closes twice as much.
 //! - **File descriptors**: connections that take one of the last are *overflow connections*. They get one response, so that health
 //!   checks still work. The oldest is closed when too many are open. A refusal makes room for the retry (`protocol/eviction`).
@@ -24,7 +24,8 @@ use crate::settings::OPEN_FILES_FOR_OVERFLOW;
 use crate::telemetry::event::{Event, LIMIT_SILENCE};
 use crate::telemetry::metrics::{Counter, Gauge, Limit};
 
-/// A read or a request body of at most this many bytes is accepted even while the shard is congested.
+/// A read or a request body of at most this many bytes is accepted even while the shard is *congested*, that is, while messages in
+/// transit to other shards or nodes use up the client memory.
 const ALWAYS_ACCEPTED: usize = 1 << 10;
 /// How often the amount of unsent output to drop is doubled at most.
 const DOUBLINGS_MAX: u32 = 30;
@@ -32,7 +33,7 @@ const DOUBLINGS_MAX: u32 = 30;
 const LARGE_BACKLOG_SHARE: usize = 8;
 /// The most overflow connections. The other reserved files are for those that arrive meanwhile.
 const OVERFLOW_MAX: usize = OPEN_FILES_FOR_OVERFLOW as usize / 2;
-/// How many of them the API token can keep open, so that health checks still get their turn.
+/// How many overflow connections with the API token are spared from closing. The rest of the limit stays available for health checks.
 const OPERATORS_MAX: usize = OVERFLOW_MAX / 2;
 /// How long an evicted connection has to write its last bytes. Its descriptor must be free before a retry after one second.
 const EVICTION_LINGER: Duration = Duration::from_millis(100);
@@ -41,7 +42,7 @@ const EVICTION_LINGER: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Activity {
     IdleSince(Time),
-    /// It may be evicted only if its request allows that.
+    /// The connection waits for a response. It may be evicted only if its request allows that.
     AwaitsResponse,
 }
 
@@ -51,7 +52,7 @@ pub(super) struct Overload {
     intake_timer: Option<Time>,
     /// For how many iterations in a row the unsent output has exceeded its limit.
     excess_iterations: u32,
-    /// Oldest first. Some may have closed.
+    /// The overflow connections, oldest first. Some may have closed.
     overflow: VecDeque<ConnId>,
     /// When the shortage of files counts as ended.
     recovery_timer: Option<Time>,
@@ -230,15 +231,15 @@ impl Connections<'_> {
         }
     }
 
-    /// Handles `Input::Backlog`. `is_most`: no other shard holds more unsent output than this one.
-    pub(crate) fn backlog(&mut self, shard_bytes: usize, node_bytes: usize, is_most: bool) {
+    /// Handles `Input::Backlog`. `holds_most_unsent`: no other shard holds more unsent output than this one.
+    pub(crate) fn backlog(&mut self, shard_bytes: usize, node_bytes: usize, holds_most_unsent: bool) {
         self.metrics.set_gauge(Gauge::Unsent, shard_bytes as u64);
         // A shard without unsent output is not notified when the node's backlog shrinks.
         self.cx.env.has_large_backlog =
             shard_bytes > 0 && node_bytes > self.cx.config.unsent_bytes_max / LARGE_BACKLOG_SHARE;
         let (excess, iterations) =
             (node_bytes.saturating_sub(self.cx.config.unsent_bytes_max), &mut self.state.overload.excess_iterations);
-        if excess == 0 || !is_most {
+        if excess == 0 || !holds_most_unsent {
             *iterations = 0;
             return;
         }
@@ -276,7 +277,7 @@ impl Connections<'_> {
         if overload.overflow.len() <= OVERFLOW_MAX {
             return;
         }
-        // A ban takes up to a second, in which a flood opens many more connections.
+        // Spare operators' connections: a ban that they request takes up to a second, in which a flood opens many more connections.
         let is_operator = |conn: &ConnId| sessions.get(*conn).is_some_and(|other| other.framing.has_shown_api_token());
         let operators = overload.overflow.iter().take_while(|conn| is_operator(conn)).count();
         let position = if operators > OPERATORS_MAX { 0 } else { operators };
@@ -310,7 +311,7 @@ impl Connections<'_> {
         self.cx.limit_reached_as(self.metrics, Limit::OpenFiles, Event::AcceptPaused { why });
     }
 
-    /// There may be files again. That is logged once it has lasted.
+    /// File descriptors may be available again. The recovery is logged if no shortage follows within `LIMIT_SILENCE`.
     pub(crate) fn accept_resumed(&mut self) {
         self.state.overload.recovery_timer = Some(self.cx.now + LIMIT_SILENCE);
     }

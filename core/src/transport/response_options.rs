@@ -1,6 +1,8 @@
-//! What a request adds to its response: warnings, the timing of a stream, and the translation into another protocol.
+//! Per-request options that change how the HTTP response is written: API warnings, the timing of a streaming response, and the
+//! translation into another protocol, such as gRPC.
 //!
-//! Few requests have any, so they are kept beside the sessions. An entry ends with its response or its connection.
+//! Few requests have any, so they are kept in a map and not in every connection's state. An entry is removed when the response is sent
+//! or the connection closes.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +13,9 @@ use crate::base::id::ConnId;
 #[derive(Clone, Debug)]
 pub(crate) enum Translation {
     Grpc(grpc::Call),
-    /// A connection of `json://` that was not admitted.
+    /// The error that refuses a `json://` connection is written as a JSON line.
     JsonLines,
-    /// With the name of the callback.
+    /// The body is wrapped in a call of the JSONP callback with this name.
     Jsonp(Box<str>),
 }
 
@@ -30,7 +32,7 @@ pub(crate) struct ResponseOptions {
 }
 
 impl ResponseOptions {
-    /// The warnings of a parked request's earlier passes stay.
+    /// Adds warnings to the response. A request that had to wait is handled again, and keeps the warnings of its earlier passes.
     #[inline]
     pub(crate) fn set_warnings(&mut self, conn: ConnId, warnings: Warnings) {
         if !warnings.is_empty() {
@@ -64,7 +66,7 @@ impl ResponseOptions {
         self.entries.get(&conn)?.translation.as_ref()
     }
 
-    /// Ends a connection's entry.
+    /// Removes and returns a connection's options.
     #[inline]
     pub(super) fn remove(&mut self, conn: ConnId) -> Option<Entry> {
         if self.entries.is_empty() {

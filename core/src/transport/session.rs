@@ -29,7 +29,7 @@ const PING_BYTES_MAX: u32 = 64;
 /// The least rate of a request body, in bytes per second. TLS and HTTP/2 deliver it in pieces of up to 16 KiB, and at this rate
 /// one of those arrives within the default `WRS_HANDSHAKE_TIMEOUT`.
 const UPLOAD_RATE_MIN: u32 = 2 << 10;
-/// The resolution of an upload's duration. One byte then covers more than the five minutes for which idempotency keys are kept.
+/// The unit of an upload's duration. With it, a `u8` covers more than the five minutes for which idempotency keys are kept.
 const UPLOAD_STEP_SECONDS: u16 = 2;
 /// How long a list or backup waits for its next part, from another node or the disk, if `WRS_KEEPALIVE_TIMEOUT` is shorter.
 const PART_TIMEOUT_MIN: Duration = Duration::from_secs(60);
@@ -168,9 +168,9 @@ pub(crate) struct Client {
     pub active_at: Time,
     /// When it was last pinged, or when it joined.
     pub pinged: Time,
-    /// The low 32 bits of its acknowledged byte count at that time. Only differences matter, and this saves memory.
+    /// The low 32 bits of its acknowledged byte count at the last report. Only differences matter, and this saves memory.
     pub taken: u32,
-    /// Whether it has shown no activity since then.
+    /// Whether it has shown no activity since the last ping.
     pub silent: bool,
     /// The client's rate limiter for `WRS_MAX_MESSAGE_RATE`.
     pub rate: MessageRate,
@@ -233,7 +233,7 @@ pub(crate) enum Step<H = Head> {
     Refused(HttpFault),
 }
 
-/// What a session stands for.
+/// The kind of connection that a session represents.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Role {
     Socket,
@@ -276,7 +276,7 @@ impl Framing {
         self.0 = (self.0 & !Self::VERIFIED) | (u8::from(trust == Trust::Verified) * Self::VERIFIED);
     }
 
-    /// Whether any request on the connection has had the API token. A client starts without it.
+    /// Whether any request on the connection has had the API token. The flag is cleared when the connection becomes a client.
     pub(super) fn has_shown_api_token(self) -> bool {
         self.0 & Self::API_TOKEN != 0
     }
@@ -469,7 +469,7 @@ impl Session {
     }
 
     /// Starts the read rate measurement, unless output is already pending. Call this before queuing response bytes.
-    pub(crate) fn owes_from(&mut self, now: Time) {
+    pub(crate) fn start_read_timer(&mut self, now: Time) {
         if self.unsent == 0 {
             self.read_rate.restart(now);
         }
@@ -628,8 +628,8 @@ impl Session {
         }
     }
 
-    /// Returns the response options for a request that timed out.
-    pub(crate) fn late_terms(&self) -> ResponseFraming {
+    /// Returns the framing of the response to a request that is refused before it has been read completely.
+    pub(crate) fn interrupt_framing(&self) -> ResponseFraming {
         match &self.phase {
             Phase::Body(arriving) => ResponseFraming::of(&arriving.head).closing(),
             _ => ResponseFraming::UNREADABLE,
@@ -749,7 +749,7 @@ mod tests {
         let config = Config { keepalive_timeout: Duration::from_secs(10), response_rate_min: 10, ..Config::default() };
         let conn = ConnId { index: 0, generation: 0 };
         let mut session = Session::new(Time::ZERO, conn, IpAddr::from([127, 0, 0, 1]));
-        session.owes_from(Time::from_millis(1_000));
+        session.start_read_timer(Time::from_millis(1_000));
         session.unsent = 1_000;
         session.on_response(Time::from_millis(1_000));
         (config, session)
@@ -765,7 +765,7 @@ mod tests {
         session.on_flushed(Time::from_millis(4_000), 900, &config);
         assert_eq!(at(&session), Time::from_millis(14_000));
         session.on_flushed(Time::from_millis(5_000), 900, &config);
-        session.owes_from(Time::from_millis(6_000));
+        session.start_read_timer(Time::from_millis(6_000));
         assert_eq!(at(&session), Time::from_millis(14_000), "a failed write or a new response is not progress");
         assert!(!session.reads_too_slowly(Time::from_millis(13_999), &config));
         assert!(session.reads_too_slowly(Time::from_millis(14_000), &config));

@@ -1,4 +1,6 @@
-//! The sessions of a shard, at the indexes that the host gave their sockets.
+//! The table of a shard's connections. A `Session` is the state of one connection, stored at the index that the host gave its socket.
+//!
+//! *Emulated* connections, which a protocol adapter opens inside the shard, have no socket and use a separate range of indexes.
 
 use super::session::Session;
 use crate::base::id::ConnId;
@@ -8,7 +10,7 @@ pub(super) const FIRST_EMULATED: u32 = 1 << 31;
 
 type Slot = Option<Box<Session>>;
 
-/// A lookup finds nothing if the session is gone, or if its index belongs to a later one.
+/// The sessions by connection id. A lookup finds nothing if the connection has closed, even if a later one has reused its index.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     slots: Vec<Slot>,

@@ -46,7 +46,7 @@ impl<'b> Incoming<'b> {
         self.length
     }
 
-    /// The number of bytes that have been read.
+    /// The number of bytes that have been consumed.
     #[inline]
     pub(crate) fn used(&self) -> usize {
         self.length - self.input.len()
@@ -132,7 +132,7 @@ impl MessageReader<'_> {
         }
     }
 
-    /// Whether [`MessageReader::next_plain`] may be used.
+    /// Whether there is no message rate limit, so that [`MessageReader::next_plain`] may be used.
     #[inline]
     pub(crate) fn is_unlimited(&self) -> bool {
         self.rate == 0
@@ -217,7 +217,7 @@ impl Connections<'_> {
         }
     }
 
-    /// Sends a close frame and waits for the client's. `is_reply`: the client's has already arrived.
+    /// Sends a close frame and waits for the client's close frame. With `is_reply`, that frame has already arrived.
     pub(crate) fn close_websocket(&mut self, conn: ConnId, code: CloseCode, reason: &str, is_reply: bool) {
         self.with(conn, |this, session| {
             let Phase::Client(client) = &mut session.phase else { return };
