@@ -1,7 +1,8 @@
-//! Limits the bytes on their way to the replicas, so that a small write does not wait behind many large ones on a slow link.
+//! Admission control for writes on the storage leader. It limits the bytes that are proposed but not yet applied, so that a small write
+//! does not wait behind many large ones on a slow link to the replicas.
 //!
-//! Beyond that limit, large writes wait here, and their shards take turns. So do all appends while the store is behind. The writes
-//! of one shard keep their order.
+//! Beyond that limit, large writes wait in one queue per shard, and the queues are served round-robin. One *turn* admits a shard's next
+//! write and the small ones after it. All appends wait here while checkpoints or merges are behind. Each shard's writes keep their order.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,19 +14,20 @@ const UNAPPLIED_BYTES_MAX: usize = 1 << 20;
 /// A write up to this size waits only for the earlier ones of its shard.
 const SMALL_BYTES_MAX: usize = 8 << 10;
 
-/// All but one of so many turns go to a shard with a small write that waits.
+/// In a round of this many turns, all but one prefer a shard that has a small write waiting.
 const TURNS_PER_ROUND: u8 = 4;
 
 #[derive(Default)]
-struct Line {
+struct WaitingWrites {
     writes: VecDeque<Write>,
-    /// How many of them are small.
+    /// How many of `writes` are small.
     small: usize,
 }
 
 #[derive(Default)]
 pub(super) struct Admission {
-    lines: BTreeMap<ShardAddr, Line>,
+    lines: BTreeMap<ShardAddr, WaitingWrites>,
+    /// The shards with waiting writes, in round-robin order.
     turns: VecDeque<ShardAddr>,
     /// Counts the turns up to [`TURNS_PER_ROUND`].
     turn: u8,
@@ -55,7 +57,7 @@ impl Admission {
         }
         let line = self.lines.entry(from).or_insert_with(|| {
             self.turns.push_back(from);
-            Line::default()
+            WaitingWrites::default()
         });
         self.bytes += write_bytes(&write);
         line.small += usize::from(is_small(&write));

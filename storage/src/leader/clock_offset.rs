@@ -1,7 +1,8 @@
-//! Derives the offset between log time and the time of day from the clocks that shards report.
+//! Derives the offset between log time (the replicated clock in the log entries) and the time of day, from the clocks that shards report.
+//! The offset gives tasks the start and finish times that clients see.
 //!
-//! Log time stands still during an outage, so the offset grows. A report that was delayed gives one that is too small. The greatest
-//! offset is therefore the best, unless a clock was set back.
+//! Log time stands still during an outage, so the offset grows. A delayed report yields an offset that is too small. The greatest offset is
+//! therefore the most accurate, unless a clock was set back.
 
 use super::proposals::Proposals;
 use crate::machine::Command;
@@ -14,7 +15,7 @@ pub(super) struct ClockOffset {
     /// The latest time that was reported since the last poll, in milliseconds since 1970.
     reported: Option<u64>,
     offset: u64,
-    /// Whether the log lacks `offset`.
+    /// Whether `offset` has yet to be proposed.
     is_unproposed: bool,
 }
 

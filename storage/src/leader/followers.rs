@@ -1,4 +1,4 @@
-//! The shards that get the new messages of a history.
+//! Live delivery for durable histories. A *follower* here is a shard that has subscribed to a channel's new messages, not a Raft follower.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -11,7 +11,7 @@ const FOLLOWERS_MAX: usize = 1 << 22;
 
 #[derive(Default)]
 pub(super) struct Followers {
-    /// The ticket of the newest read that follows.
+    /// For each subscription, the ticket (request id) of the newest read that asked for it. An older unfollow is ignored.
     tickets: BTreeMap<(ChannelKey, ShardAddr), u64>,
     /// The shards that follow all histories.
     of_all: BTreeSet<ShardAddr>,

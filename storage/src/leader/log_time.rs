@@ -1,4 +1,5 @@
-//! The leader's log time, and when to write an entry only to advance it.
+//! Advances *log time*, the clock in the log entries by which all replicas expire leases, delays and messages. Only an entry moves that
+//! clock, so this also decides when the leader must write an empty entry to reach a deadline.
 
 use crate::machine::Machine;
 
@@ -27,7 +28,7 @@ impl LogTime {
         self.base.saturating_add(now.saturating_sub(self.started))
     }
 
-    /// Leaves out a time in which the leader could not serve.
+    /// Stops log time for the `stall_ms` during which the leader's thread was blocked.
     pub(super) fn postpone(&mut self, stall_ms: u64) {
         self.started = self.started.saturating_add(stall_ms);
     }

@@ -1,4 +1,4 @@
-//! What the leader does for shards during one leadership.
+//! How the storage leader serves the shards' requests for durable histories and work queues, for as long as it leads the Raft group.
 //!
 //! None of this state is stored or replicated. When the leadership changes, shards repeat their pending requests.
 

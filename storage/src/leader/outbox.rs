@@ -1,4 +1,5 @@
-//! Responses, and the flow control window of each shard.
+//! Buffers the storage leader's responses to shards, with credit-based flow control. Each response adds its cost in bytes to its shard's
+//! *window*, and the shard returns *credit* for the responses that it has processed.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ pub(super) struct Outbox {
 struct Window {
     /// The cost of the responses for which the shard has sent no credit.
     sent: u64,
-    /// The most that the proposed leases will cost.
+    /// The bytes reserved for the tasks of leases that are proposed but not yet applied.
     reserved: u64,
 }
 

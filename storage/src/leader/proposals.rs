@@ -1,4 +1,5 @@
-//! The commands that wait for a place in the log.
+//! Batches the storage leader's commands into Raft log entries. `offer` encodes the next entry without dequeuing its commands, and
+//! `on_proposed` dequeues them once Raft has accepted the entry.
 
 use std::collections::VecDeque;
 
@@ -12,10 +13,10 @@ use crate::protocol::{self, Append, AppendOptions, GroupRun, Lease, Operation, W
 const ENTRY_BYTES: usize = 256 << 10;
 /// The most bytes that may wait.
 pub(super) const QUEUE_BYTES_MAX: usize = 256 << 20;
-/// No entry is offered that would raise the unapplied ones above this. Raft would refuse it, and encoding it again in every step
-/// would keep the leader busy while its links are slow.
+/// No entry is offered that would raise the bytes of unapplied entries above this. Raft would refuse the entry, and encoding it again and
+/// again would keep the leader busy while its links are slow.
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
-/// What a command or a message counts in addition to its frames. Each exceeds its encoded size.
+/// The bytes counted for a command or a message, in addition to its frames. Each is an upper bound for the encoded size.
 const COMMAND_BYTES: usize = size_of::<Command>();
 const MESSAGE_BYTES: usize = 64;
 

@@ -1,6 +1,7 @@
-//! Reads that wait for a Raft read index, so that a deposed leader serves none.
+//! Queues the shards' reads until a majority has confirmed this node's leadership (a Raft read index), so that a deposed leader serves no
+//! stale data. A *round* is one such confirmation, and covers all reads that arrived before it started.
 //!
-//! One *round* confirms all reads that arrived before it started.
+//! A *feed* copies the messages of several source channels. Its request for uncopied messages is *parked* here while there are none.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -31,11 +32,11 @@ pub(super) enum Query {
     },
     Task(Cursor),
     TaskOrRecord(Cursor),
-    /// Of these channels, in place of the read's own.
+    /// Describes these channels, and ignores `Read::channel`.
     Queues(Vec<ChannelKey>),
     LastRuns(Vec<(ChannelKey, String)>),
     Unreported(Option<ChannelKey>),
-    /// Of these channels, in place of the read's own.
+    /// Describes these channels, and ignores `Read::channel`.
     Sizes(Vec<ChannelKey>),
     Offsets,
     /// The read's channel is a feed's key.
@@ -44,7 +45,7 @@ pub(super) enum Query {
         limit: u32,
     },
     IsAwaited(Vec<ChannelKey>),
-    /// Ends a take that does not wait, unless it has been served.
+    /// Ends a request for tasks that must not wait, unless it has been served.
     EndTake,
     /// An unfollow reads nothing, but must not overtake the read that it undoes.
     Unfollow,
@@ -82,7 +83,7 @@ impl Reads {
         self.parked.remove(&(feed, shard));
     }
 
-    /// Messages wait for a feed.
+    /// Queues a feed's parked reads again, because it now has messages to copy.
     pub(super) fn wake(&mut self, feed: ChannelKey) {
         for ((_, shard), read) in self.parked.extract_if(.., |(of, _), _| *of == feed).collect::<Vec<_>>() {
             self.push(shard, read);

@@ -1,4 +1,6 @@
-//! The interface of the leader's service, which connects its parts.
+//! The storage leader's entry point. It turns the shards' requests into Raft proposals and reads, and applied entries into responses.
+//!
+//! A *take* is a worker's request to lease tasks. *Log time* is the replicated clock that the leader puts into each entry.
 
 use bytes::Bytes;
 
@@ -66,7 +68,7 @@ impl Leader {
         self.admission.hold_appends(holds_appends);
     }
 
-    /// Keeps a time in which the leader was blocked from counting towards leases, delays and retention.
+    /// Excludes `stall_ms`, during which the leader's thread was blocked, from the time that counts for leases, delays and retention.
     pub(crate) fn postpone(&mut self, stall_ms: u64) {
         self.log_time.postpone(stall_ms);
     }
@@ -210,7 +212,7 @@ impl Leader {
         Ok(())
     }
 
-    /// Serves reads, and queues the leases and the time entry that are due. It must follow the requests before their proposal.
+    /// Serves reads, and queues the leases and the empty entry that are due. Call it after `on_request` and before `proposal`.
     pub(crate) fn poll(&mut self, now: u64, machine: &mut Machine, map: &mut dyn Map) -> Result<(), StoreError> {
         let time = self.log_time.at(now);
         while let Some((from, writes)) = self.admission.next_turn(self.proposals.unapplied_bytes()) {

@@ -1,11 +1,12 @@
-//! Which node sessions have ended.
+//! Tracks which node sessions have ended, so that the storage leader ignores late reads from their shards. A *node session* is one period
+//! in which a node is a live member of the cluster.
 
 use std::collections::VecDeque;
 
 /// How many ended sessions are remembered. Their last requests arrive within seconds.
 const ENDED_MAX: usize = 256;
 
-/// A session that was never listed counts as live, because its requests may overtake the news of it.
+/// A session that was never listed counts as live, because its requests may arrive before the membership update that lists it.
 #[derive(Default)]
 pub(super) struct Sessions {
     live: Vec<u64>,

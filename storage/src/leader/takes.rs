@@ -1,8 +1,9 @@
-//! Requests for tasks.
+//! Matches the workers of a work queue with its ready tasks, on the storage leader. A *take* is a request to lease tasks. A shard has
+//! *room* while its flow control window allows another response.
 //!
-//! A take waits here until its queue has ready tasks, or is about to get some, and its shard has room for them. Only then is a
-//! lease proposed. If that finds no task after all, the take returns to its place in the line. A queue that its pause or its limits
-//! hold back gets no proposals, so its waiting workers cost no log entries.
+//! A take waits here until its queue has ready tasks, or is about to get some, and its shard has room for them. Only then is a lease
+//! proposed. If the lease gets no task after all, the take waits again in its old position. No lease is proposed for a queue that is paused
+//! or at its limits, so its waiting workers cost no log entries.
 //!
 //! A take with acks waits only for room. Its acks need a log entry anyway, and may make further tasks ready.
 
@@ -30,7 +31,7 @@ pub(super) struct Take {
 
 struct Pending {
     take: Take,
-    /// Whether it gets a response even without tasks.
+    /// Whether the take gets a response even without tasks, instead of waiting again.
     is_cancelled: bool,
     /// Present while its lease is proposed.
     claim: Option<Claim>,
@@ -38,6 +39,7 @@ struct Pending {
     acked: Option<Vec<Result<(), Refusal>>>,
 }
 
+/// What is set aside for a take while its lease is proposed but not yet applied.
 #[derive(Clone, Copy)]
 struct Claim {
     /// How many tasks it is expected to get.
@@ -48,7 +50,7 @@ struct Claim {
 
 /// The takes of one channel.
 #[derive(Default)]
-struct Line {
+struct ChannelTakes {
     /// The ids of the waiting takes. No set is empty.
     waiting: BTreeMap<ShardAddr, BTreeSet<u64>>,
     /// The takes with acks that are not proposed yet, in the order of arrival.
@@ -62,7 +64,7 @@ struct Line {
     incoming_frame_max: u64,
 }
 
-impl Line {
+impl ChannelTakes {
     fn remove(&mut self, shard: ShardAddr, id: u64) {
         if self.waiting.get_mut(&shard).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
             self.waiting.remove(&shard);
@@ -80,12 +82,12 @@ pub(super) struct Takes {
     next_id: u64,
     pending: BTreeMap<u64, Pending>,
     ids: BTreeMap<(ShardAddr, u64), u64>,
-    lines: BTreeMap<ChannelKey, Line>,
+    lines: BTreeMap<ChannelKey, ChannelTakes>,
     /// The channels whose takes may be served now.
     woken: BTreeSet<ChannelKey>,
     /// The channels that have tasks for a shard without room.
     blocked: BTreeMap<ShardAddr, BTreeSet<ChannelKey>>,
-    /// The channels that wait for their rate, by the log time of their next lease.
+    /// The channels that their rate limit holds back, by the log time of their next lease.
     timers: BTreeSet<(u64, ChannelKey)>,
 }
 
@@ -212,7 +214,7 @@ impl Takes {
         Some(claim.tasks)
     }
 
-    /// Ends a take that does not wait. While the queue may have a task for it, only a lease can tell.
+    /// Ends a take that must not wait. If the queue may have a task for it, a lease is proposed first to find out.
     pub(super) fn end(
         &mut self,
         shard: ShardAddr,

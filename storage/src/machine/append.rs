@@ -1,4 +1,7 @@
-//! Adds messages or tasks to a channel, after the checks of their keys and of all limits.
+//! Appends messages to a durable history or tasks to a work queue, after checking their idempotency keys and all limits.
+//!
+//! Stored data is *charged* in bytes against the store's limit and any quota. A *quota group* is a set of channels that share a quota, and
+//! is unrelated to the task groups of a queue (`GroupRun`).
 
 use super::entry::Effect;
 use super::header::{Content, Header};
@@ -24,7 +27,7 @@ pub(super) struct Origin<'a> {
     pub(super) effects: &'a mut Vec<Effect>,
 }
 
-/// What an append has for its single messages.
+/// The per-message options of an append: task groups, idempotency keys, delays and replacements.
 #[derive(Clone, Copy)]
 struct Parts<'a> {
     runs: &'a [GroupRun],
@@ -32,18 +35,19 @@ struct Parts<'a> {
     strict: Option<&'a StrictKeys>,
     /// See [`Replacement::identity`].
     identity: Option<u128>,
-    /// Unless it is empty, it applies in place of `identity` and the append's delay.
+    /// The delay and the identity of each task. If not empty, these override `identity` and the append's delay.
     terms: &'a [TaskTerms],
 }
 
 impl Header {
+    /// Moves the channel into a quota group, if it has data.
     pub(super) fn join(&mut self, group: u64) {
         if self.has_data() {
             self.extension.get_or_insert_default().group = group;
         }
     }
 
-    /// The messages wait for `options.feeds`. It ignores `options.records`, which are for other channels.
+    /// Appends, and marks the messages as uncopied for `options.feeds`. It ignores `options.records`, which are for other channels.
     pub(super) fn append_with(
         &mut self,
         update: &mut Update,
@@ -146,7 +150,7 @@ impl Header {
             _ => None,
         };
         let Some(strict) = parts.strict else { return Ok(by_key.map_or(Verdict::New, Verdict::Stored)) };
-        // Records are never evicted early.
+        // The publisher records behind numbered keys are never evicted early.
         let may_be_evicted = strict.resent_ms.is_some() && strict.numbered.is_none();
         let evicted_age_ms = if may_be_evicted { self.keys.evicted_age_ms(update)? } else { None };
         Ok(strict.verdict(record, by_key, evicted_age_ms))

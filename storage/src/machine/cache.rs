@@ -1,4 +1,5 @@
-//! A write-back cache of what an append needs to know about its channel. What it holds affects no result.
+//! A write-back cache of each channel's header and idempotency keys, so that an ordinary append reads nothing from the disk. Replicas must
+//! agree, so no result depends on what is cached.
 
 use std::collections::HashMap;
 
@@ -69,7 +70,7 @@ impl HeaderCache {
         }
     }
 
-    /// Lets `change` work on a channel at the log time `time`. It also returns whether it has changed the header.
+    /// Calls `change` on a channel at the log time `time`. `change` returns its result, and whether it has changed the header.
     pub(super) fn update<T>(
         &mut self,
         map: &mut dyn Map,
@@ -95,7 +96,7 @@ impl HeaderCache {
         slot.used = time;
         self.bytes += slot.bytes();
         while self.bytes > self.bytes_max && self.slots.len() > 1 {
-            // Unlike the least recently used one, a random victim leaves hits when too many channels are used in turn.
+            // Unlike LRU, random eviction still gets hits when more channels than fit are used in a cycle.
             self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             self.evict(map, (self.random >> 33) as usize % self.slots.len())?;
         }

@@ -1,4 +1,6 @@
-//! What a write or a timer does to one channel.
+//! Applies a write or an expired timer to one durable channel, by dispatching it to the code for histories or for work queues.
+//!
+//! Large jobs, such as deleting a channel's rows, run in *steps*: each handles a bounded number of rows, and sets the timer for the rest.
 
 use super::append::Origin;
 use super::clock::after;
@@ -13,9 +15,9 @@ use super::update::{Update, effort};
 use super::{feeds, offsets};
 use crate::protocol::{Append, AppendOptions, Failure, GroupRun, Operation, Refusal, Replacement, RunOffer, Written};
 
-/// How long writes to a deleted channel are refused. By then, no shard has any left.
+/// How long writes to a deleted channel are refused. By then, no shard has a pending write to it.
 pub(super) const DELETED_MS: u64 = 3_600_000;
-/// How long writes are refused to an empty channel that is about to be deleted. If that fails, the channel works again afterwards.
+/// How long writes are refused to an empty channel that is about to be deleted. If the deletion fails, the channel then works again.
 pub(super) const CLOSED_MS: u64 = 300_000;
 
 impl Header {
@@ -170,7 +172,7 @@ impl Header {
     }
 }
 
-/// Precedes a change of a history's limits, so that higher ones do not show the rows that still wait for their deletion.
+/// Records which messages the current limits hide. Call it before changing the limits, so that higher ones do not bring those back.
 fn record_removed(history: &mut History, update: &Update) -> Result<()> {
     let first = Reader { map: update.map, channel: update.channel, history: *history, now: update.now }.first()?;
     history.removed = Some(first - 1).filter(|removed| *removed > history.trimmed).unwrap_or(0);

@@ -1,4 +1,5 @@
-//! Log time and generations.
+//! The state machine's notion of time. *Log time* is the clock that the leader puts into each log entry, so all replicas see the same one.
+//! A *generation* is the period between two restores or recoveries, and gives every channel a new *log id*, the prefix of its cursors.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! The cursors from before a restore or a recovery that still name the same task or message.
+//! Keeps the cursors of clients valid across a restore or a recovery. Each of those starts a *generation*, in which every channel has a new
+//! *log id*, the prefix of its cursors. An *earlier log* is a channel's sequence of messages under a previous id.
 //!
 //! A new generation changes every log id, because the offsets that were lost are given out again. The offsets that have survived
 //! keep their meaning, and a row records up to where. A task, a feed's record and a webhook's request therefore keep the cursor that

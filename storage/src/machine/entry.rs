@@ -1,4 +1,4 @@
-//! The entries of the log, and what applying them tells the leader.
+//! The entries of the storage's Raft log (`Entry`, `Command`), and the results that applying them returns to the leader (`Effect`).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,14 +12,14 @@ use crate::protocol::{
 /// `C` is a list of [`Command`]s. It is a parameter so that the leader can encode its queue in place.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Entry<C = Vec<Command>> {
-    /// Advances log time, does a step of the work that is due, and then runs the commands, if there are any.
+    /// Advances the replicated clock to `time`, does a bounded amount of due work such as expiry, and then runs any commands.
     Commands {
         time: u64,
         /// Appends are refused if they would raise the charged bytes above this.
         bytes_max: u64,
         commands: C,
     },
-    /// Starts a generation, unless it has already started.
+    /// Starts a generation (the period after a restore or a recovery), unless it has already started.
     Generation(u64),
 }
 
@@ -95,7 +95,7 @@ pub(crate) enum Effect {
     },
     /// A queue may be able to lease more tasks than before.
     Ready(ChannelKey),
-    /// Messages wait for a feed that had none waiting.
+    /// A feed that was up to date now has messages to copy from its source channels.
     Waiting(ChannelKey),
 }
 

@@ -1,6 +1,7 @@
-//! Tracks for how long every attempt of a queue has failed.
+//! Tracks for how long every task attempt in a work queue has failed. The queue's statistics report that as `failing_ms`.
 //!
-//! With many `attempts`, a broken worker produces no dead letter for hours, and its queue is not stalled, because leases keep starting.
+//! Other metrics miss this case. With a high `attempts` limit, a broken worker produces no dead letter for hours, and the queue does not
+//! count as stalled, because new leases keep starting.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! The messages of histories that a feed has yet to copy.
+//! Tracks what each feed has yet to copy. A *feed* is a channel that collects the messages of several histories, its *sources*. A message
+//! is *waiting* until the feed has copied it, and the feed's *lag* is the number of such messages.
 //!
 //! A feed has one row for each source with waiting messages. An append creates the row together with its messages, and the row is
 //! removed once they are copied. The rows are therefore both the feed's positions and the index of its work. They belong to the
@@ -40,7 +41,7 @@ pub(super) fn position(map: &dyn Map, feed: ChannelKey, source: ChannelKey) -> R
     rows::get(map, &key(feed, source))
 }
 
-/// The channel's newest offset has moved from the start of `offsets` to their end.
+/// Marks the messages just appended to the channel `name` as waiting for `feeds`. `offsets` runs from its old to its new last offset.
 pub(super) fn add(
     update: &mut Update,
     name: &str,

@@ -1,4 +1,4 @@
-//! What the channels of each group are charged together, for quotas.
+//! Storage quotas: keeps the total *charge* (the accounted bytes) of each group of channels that share a quota. Group 0 means no quota.
 
 use super::header::Header;
 use super::keys::{Key, Space};

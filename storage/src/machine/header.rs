@@ -1,4 +1,7 @@
-//! The fixed-size state of a channel.
+//! The *header* of a durable channel: its settings, counters and timer, without its messages or tasks.
+//!
+//! A *charge* is the number of bytes that count against the storage limits. The numbered *formats* are versions of the stored layout, which
+//! the parent module lists.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +22,7 @@ pub(super) struct Header {
     pub(super) timer: Option<Moment>,
     pub(super) keys: KeyWindow,
     pub(super) content: Content,
-    /// Versions without it can read the header as long as it is absent.
+    /// Omitted when it is `None`, so that versions of wrs without this field can still read the header.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "rows::trailing")]
     pub(super) extension: Option<Extension>,
 }
@@ -28,7 +31,7 @@ pub(super) struct Header {
 pub(super) struct Extension {
     /// The revision of the settings, or 0 for those of the first append.
     pub(super) revision: u32,
-    /// The group that the channel's charge counts towards, or 0.
+    /// The quota group that the channel's charge counts towards, or 0.
     pub(super) group: u64,
 }
 
@@ -90,7 +93,7 @@ pub(super) struct Queue {
     pub(super) counts: QueueCounts,
     /// Orders the tasks that become ready in the same millisecond.
     pub(super) sequence: u64,
-    /// The dead letters of earlier epochs have been retried or discarded, although their rows may remain.
+    /// Increases when all dead letters are retried or discarded. Those of earlier epochs no longer count, although their rows may remain.
     pub(super) dead_epoch: u64,
     /// Further state of the queue. It is stored after the header, unless it has its default value.
     #[serde(skip)]
@@ -98,7 +101,7 @@ pub(super) struct Queue {
     /// Like `extra`, the controls are stored after the header.
     #[serde(skip)]
     pub(super) controls: QueueControls,
-    /// It is stored after the header too.
+    /// Also stored after the header.
     #[serde(skip)]
     pub(super) tracking: QueueTracking,
 }
@@ -135,9 +138,9 @@ pub(super) struct QueueControls {
 pub(super) struct QueueExtra {
     pub(super) options: QueueOptions,
     pub(super) blocked: u64,
-    /// The number of dead letters with a mark.
+    /// The number of dead letters that have yet to be reported to another channel.
     pub(super) unreported: u64,
-    /// Whether new leases get a sequence number, because all leased tasks may be being cancelled.
+    /// Whether new leases get a sequence number. A cancellation of many tasks uses it to spare those that were leased after it began.
     pub(super) numbers_leases: bool,
 }
 
@@ -218,7 +221,7 @@ impl Header {
         }
     }
 
-    /// Whether it has nothing but settings.
+    /// Whether the channel has nothing but settings.
     pub(super) fn is_only_configured(&self) -> bool {
         let is_configured = self.revision() > 0 || self.queue_tracking().keep_ms > 0;
         is_configured && self.last() == 0 && self.charged == 0 && !self.queue_controls().throttle.is_paused()

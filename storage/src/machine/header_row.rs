@@ -1,4 +1,5 @@
-//! The row of a channel's header. Each format has added optional fields to its end.
+//! Encodes a durable channel's header (its settings and counters) and the in-memory part of its idempotency key log as one row. Each
+//! version of the storage format has added optional fields to the end, and trailing fields with default values are omitted.
 
 use serde::Deserialize;
 

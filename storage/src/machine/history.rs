@@ -1,7 +1,8 @@
-//! The messages of a history, and their retention.
+//! Stores the messages of a durable history, and *trims* (deletes) those beyond its retention limits on count, bytes and age.
 //!
-//! Whether retention keeps a message follows from its row and the header. Readers therefore see exact limits, while rows are
-//! deleted in batches. In format 3, an append deletes whole spans beyond the limit on the number of messages, and reads nothing.
+//! Whether retention keeps a message follows from its row and the channel's header. Readers therefore see exact limits, while rows are
+//! deleted in batches. From storage format 3 on, an append deletes whole *spans* (blocks of 32 messages) beyond the count limit without
+//! reading them.
 
 use std::ops::Range;
 
@@ -16,7 +17,7 @@ use super::spans::{Span, Spans, span_end};
 use super::update::{Update, effort};
 use crate::protocol::{Append, ChannelKey, Publisher};
 
-/// What a message is charged in addition to its frame.
+/// The bytes that a message counts against the storage limits, in addition to its frame.
 pub(super) const MESSAGE_CHARGE: u64 = 64;
 /// An append deletes rows once about this many messages or bytes exceed the limits.
 const TRIM_MESSAGES: u64 = 32;
@@ -105,7 +106,7 @@ impl History {
             if keeps_spans {
                 update.spans.on_appended(Span { last: self.last, bytes_end: self.bytes_appended, charge });
             }
-            // However long the appends are, deleting keeps up with them.
+            // Each appended message adds to the budget for deletions, so that trimming keeps up with appends of any size.
             update.budget += effort(message.frame.0.len());
         }
         update.wake_at(self.trim_time(log_time));

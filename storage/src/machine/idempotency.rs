@@ -1,7 +1,8 @@
-//! The recent idempotency keys of a channel.
+//! The recent idempotency keys of a durable channel, by which a retried publish is stored only once.
 //!
-//! Before format 3, each key has a row by its digest and one by its age, and [`KeyWindow`] has their sequence numbers. From then on,
-//! keys go to the channel's `KeyLog`. The older ones count until they expire or are evicted, and both kinds share one limit.
+//! Before storage format 3, each key has one row indexed by its digest and one indexed by its age, and [`KeyWindow`] has the range of their
+//! sequence numbers. From then on, keys go to the channel's `KeyLog`, and are called *logged*. The older keys stay valid until they expire
+//! or are evicted, and both kinds share one limit.
 
 use serde::{Deserialize, Serialize};
 

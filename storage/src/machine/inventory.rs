@@ -1,4 +1,5 @@
-//! Walks over all channels. This reads a few rows of each, so a log entry may only do a part of it.
+//! Enumerates the stored channels, for restores and the import of schedules. That reads a few rows per channel, so applying one log entry
+//! must not enumerate them all.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! The keys of the rows. The parent module lists them.
+//! Builds and checks the keys of the state machine's rows. A key is a `Space` byte followed by big-endian integers. In `Space::Data`, the
+//! channel and a `Table` byte come next. The parent module lists all layouts.
 
 use std::ops::{Deref, Range};
 
@@ -111,11 +112,11 @@ pub(crate) fn check_key(key: &[u8]) -> Result<(), &'static str> {
     let channel_end = 1 + size_of::<ChannelKey>();
     match key.first() {
         None => Err("is empty"),
-        // The first is for the replica's own state, and the second sorts at or after the end of every scan.
+        // 0 is reserved for the replica's own state, and 255 sorts at or after the end of every scan.
         Some(&(u8::MIN | u8::MAX)) => Err("starts with a reserved byte"),
-        // It could outlast the deletion of its channel, whose range is made for the longest key.
+        // A longer key could survive the deletion of its channel, whose range assumes `KEY_BYTES_MAX`.
         _ if key.len() > KEY_BYTES_MAX => Err("is too long"),
-        // It would end the list of the stored channels.
+        // A malformed key here would end the enumeration of the stored channels early.
         _ if Space::Headers.contains(key) && key.len() != channel_end => Err("names no channel"),
         _ if Space::Data.contains(key) && key.len() <= channel_end => Err("names no table of a channel"),
         _ => Ok(()),

@@ -1,8 +1,8 @@
-//! The ordered map that holds the state.
+//! The ordered key-value interface through which the state machine reads and writes its rows. The on-disk store implements it.
 
 use std::fmt;
 
-/// After any of these, the machine's memory may not match the map. Both must be opened again.
+/// After any of these errors, the state machine's memory may not match the map. Both must be opened again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum StoreError {
     Damaged(String),

@@ -1,4 +1,4 @@
-//! The positions of a channel's webhooks.
+//! Stores how far each webhook of a durable channel has delivered. A position is an opaque blob, and `consumer` identifies the webhook.
 
 use bytes::Bytes;
 
@@ -8,7 +8,7 @@ use super::rows;
 use super::update::Update;
 use crate::protocol::{Blob, ChannelKey};
 
-/// What a position is charged in addition to its bytes.
+/// The bytes that a position counts against the storage limits, in addition to its own length.
 const OFFSET_CHARGE: u64 = 24;
 
 pub(super) fn set(update: &mut Update, consumer: u64, offset: Option<&Blob>) -> Result<()> {

@@ -1,4 +1,4 @@
-//! Reads of a history. They behave like those of a history in memory.
+//! Reads one page of messages from a durable history, with the same results as a history in memory would give.
 
 use std::ops::Range;
 
@@ -47,7 +47,7 @@ impl Reader<'_> {
             Some(_) => start,
             None => end.offset,
         };
-        let (before, messages) = self.copy(start, upto, wanted)?;
+        let (before, messages) = self.read_messages(start, upto, wanted)?;
         let last = before + messages.len() as u64;
         Ok(Page {
             resume,
@@ -85,7 +85,7 @@ impl Reader<'_> {
     }
 
     /// Returns the messages in `(start, upto]` that fit into a page, and the offset before the first.
-    fn copy(&self, start: u64, upto: u64, wanted: &Wanted) -> Result<(u64, Vec<Stored>)> {
+    fn read_messages(&self, start: u64, upto: u64, wanted: &Wanted) -> Result<(u64, Vec<Stored>)> {
         let limit = PageLimit::decode(wanted.limit);
         let start = if wanted.newest { start.max(upto.saturating_sub(limit.messages())) } else { start };
         let upto = upto.min(start.saturating_add(limit.messages()));

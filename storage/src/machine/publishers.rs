@@ -1,8 +1,9 @@
-//! The records by which the retries of numbered keys are recognized: one for each publisher and channel.
+//! Deduplicates retried publishes that have *numbered keys*: a publisher id and a sequence number. There is one *record* per publisher and
+//! channel, with the sequences that may still be retried. A key's *floor* is the lowest sequence that its publisher may still retry.
 //!
-//! A publisher has one row of its own, which is cached. It holds the record of the channel that the publisher has used last, and its
-//! highest sequence on any channel. A record gets a row when its publisher moves on to another channel. So a publisher that stays on
-//! one channel touches no row. One that moves writes one row, and reads none unless it has unsettled messages or retries.
+//! A publisher has one row of its own, which is cached. That row holds the record of the channel that the publisher has used last, and its
+//! highest sequence on any channel. A record gets a separate row only when its publisher switches to another channel. So a publisher that
+//! stays on one channel touches no row. One that switches writes one row, and reads none unless it has unconfirmed messages or retries.
 //!
 //! No log entry removes these rows. They count as absent once they have expired, and the store drops them when it merges. They are
 //! not charged, because a message must never be refused for its key. An append leaves at most two of them, for five minutes.
@@ -77,7 +78,7 @@ pub(crate) fn expiry(key: &[u8], value: &[u8]) -> Option<u64> {
     Some(expires)
 }
 
-/// All records, with a write-back cache of the publishers' own rows. What that holds affects no result.
+/// All records, with a write-back cache of the publishers' own rows. No result depends on what is cached.
 pub(super) struct Publishers {
     cached: BTreeMap<u128, Cached>,
     bytes: usize,

@@ -1,4 +1,5 @@
-//! Merges the removals of consecutive rows, because the store keeps one marker for a range, however many rows it has.
+//! Batches the removals of consecutive rows into range removals, because the store keeps one tombstone for a range, however many rows it
+//! has.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -7,7 +8,7 @@ use std::ops::Range;
 use super::keys::KeyBytes;
 use super::map::{Direction, Map, Result};
 
-/// The most deferred runs. An ack extends three.
+/// The most ranges whose removal is deferred. Acknowledging a task extends three of them.
 const RUNS_MAX: usize = 12;
 
 /// Keys that differ only in their last number. No other key lies between them, as all keys of a table have the same length.
@@ -37,7 +38,7 @@ impl Run {
     }
 }
 
-/// A map that defers removals, which only shows in its speed.
+/// A map that defers removals. It behaves exactly like the map that it wraps.
 pub(super) struct MergedRemovals<'a> {
     /// In a cell, because a scan carries out the deferred removals first.
     inner: RefCell<(&'a mut dyn Map, VecDeque<Run>)>,

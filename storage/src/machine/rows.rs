@@ -1,4 +1,5 @@
-//! Typed rows with checksums.
+//! Reads and writes the state machine's rows. A row's value is a *record* (a struct in postcard), then optional *raw bytes* such as a
+//! message's frame, and then a CRC-32 of the key and both parts.
 
 use std::ops::Range;
 

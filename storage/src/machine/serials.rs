@@ -1,4 +1,4 @@
-//! The serials that make a lease unguessable.
+//! Makes the leases of a work queue unguessable. A worker must present its lease's *serial* to acknowledge the task.
 //!
 //! A task's leases are numbered from 1. While the partition has no [`LeaseKey`], the serial is that number.
 //! Afterwards it is a keyed hash of the task and the number, which every replica computes alike.

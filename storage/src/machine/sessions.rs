@@ -1,4 +1,5 @@
-//! Deduplication of the writes of each shard.
+//! Applies each write of a shard exactly once, although the shard resends it after a change of leader. A shard numbers its writes, and its
+//! `Session` keeps the last applied number and the results that the shard has not confirmed receiving.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -65,7 +66,7 @@ impl Sessions {
         let session = self.by_shard.entry(from).or_default();
         session.active = time;
         session.is_changed = true;
-        // The shard is ahead if its session was dropped, or if a recovery has lost writes.
+        // `write.confirmed` exceeds `newest` if the session was dropped as idle, or if a recovery has lost writes.
         session.newest = session.newest.max(write.confirmed);
         let unconfirmed = usize::try_from(session.newest - write.confirmed).unwrap_or(usize::MAX);
         session.results.drain(..session.results.len().saturating_sub(unconfirmed));

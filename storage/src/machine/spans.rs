@@ -1,4 +1,4 @@
-//! The totals of a history's recent messages, so that an append can delete old ones without reading them.
+//! Caches the byte totals of a durable history's messages, so that an append can delete old messages without reading them.
 //!
 //! A *span* is 32 messages that end at a multiple of 32. The totals are only in memory, and affect no result: a span that is not
 //! known here is read instead.
@@ -15,7 +15,7 @@ pub(super) struct Span {
     pub(super) last: u64,
     /// The sizes of all messages of the history up to that one.
     pub(super) bytes_end: u64,
-    /// What its remaining messages are charged.
+    /// The bytes that its remaining messages count against the storage limits.
     pub(super) charge: u64,
 }
 

@@ -1,4 +1,7 @@
-//! The machine itself: applying entries, and the queries that the leader serves.
+//! `Machine`, the replicated state machine of durable histories and work queues. It applies log entries, and serves the leader's queries.
+//!
+//! *Log time* is the clock in the entries. A *generation* is the period between two restores or recoveries, and has its own cursors. A
+//! *step* is the bounded share of background work, such as expiry, that one entry does.
 
 use super::append::Origin;
 use super::cache::{CHANNEL_BYTES_MAX, Channel, HeaderCache};
@@ -33,7 +36,7 @@ pub(crate) use queues::Backlog;
 const SESSION_CHECK_MS: u64 = 60_000;
 /// What firing a timer takes from a step's budget: it reads and writes a header and the timer index.
 const TIMER_ROWS: usize = 4;
-/// The most waiting messages of one source that a feed gets at a time, so that its other sources have their turn.
+/// The most uncopied messages of one source channel that a feed gets at a time, so that its other sources are not starved.
 const WAITING_PER_SOURCE: u64 = 1_024;
 
 /// The memory of the machine's caches.
@@ -495,7 +498,7 @@ impl Machine {
         Ok(page)
     }
 
-    /// Returns whether a history stores a message that waits for one of the feeds.
+    /// Returns whether a history still stores a message that one of the feeds in `keys` has yet to copy.
     pub(crate) fn is_awaited(
         &self,
         map: &dyn Map,

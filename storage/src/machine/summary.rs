@@ -1,4 +1,4 @@
-//! The first row of the store, with its format and what belongs to no channel.
+//! The first row of the store: the version of the storage format, the replicated clock, the totals of all channels, and the lease key.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,7 @@ pub(super) const FORMAT_6: u32 = 6;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Totals {
-    /// What all channels are charged.
+    /// The bytes of all channels that count against the storage limit.
     pub(crate) bytes: u64,
     /// How many channels have data.
     pub(crate) channels: u64,

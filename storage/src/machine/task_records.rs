@@ -1,10 +1,11 @@
-//! The records of finished tasks, and the one budget that all queues share for them.
+//! Stores the *records* of finished tasks, by which clients look up a task's outcome, within one byte budget that all queues share.
 //!
-//! Records never displace work. They are charged to no channel, so they cause no refusal, and they only use room that the channels
-//! leave free. Each decision follows from the limit in the log entry, so all replicas make the same one.
+//! Records never displace messages or tasks. Their bytes (their *charge*) count towards no channel, so they cause no refusal, and they only
+//! use room that the channels leave free. Each decision follows from the storage limit in the log entry, so all replicas make the same one.
 //!
-//! That limit comes from one node's setting and from the disks. A lower one therefore deletes nothing by itself: only a write evicts
-//! records, and while work has room, only in proportion to its own size. Until the records fit again, each new one replaces older ones.
+//! That limit comes from one node's setting and from the disks. A lower limit therefore deletes nothing by itself. Only a write evicts
+//! records, and while the channels have room, only in proportion to the write's size. Until the records fit again, each new one replaces
+//! older ones.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,7 +24,7 @@ const MESSAGE_CHARGE_MAX: u64 = 128;
 /// An eviction frees this fraction of the limit, so that many records share its scan.
 const BATCHES_PER_LIMIT: u64 = 64;
 const BATCH_BYTES_MAX: u64 = 64 << 10;
-/// What an append evicts if the store has no room for it.
+/// The bytes of records that an append evicts, at least, if the store has no room for it.
 const REFUSAL_BYTES: u64 = 256 << 10;
 /// The most records that one write evicts. That makes room for a task of the default maximum size.
 const EVICTED_MAX: usize = 8_192;

@@ -1,4 +1,4 @@
-//! The index of channels by the moment at which they next have work to do.
+//! The timers of durable channels, for expiry, delays and deletions. Each channel has at most one, in an index that is ordered by due time.
 
 use std::collections::BTreeSet;
 

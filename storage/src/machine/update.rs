@@ -1,4 +1,6 @@
-//! What the parts of a channel share while one command or timer changes it.
+//! `Update`, the context that is passed around while one command or timer changes a durable channel.
+//!
+//! Background work, such as expiry, runs in *steps* with a *budget* of rows, so that no log entry takes long to apply.
 
 use serde::Serialize;
 
@@ -20,7 +22,7 @@ pub(super) const STEP_ROWS: usize = 1_024;
 pub(super) fn step_rows() -> usize {
     crate::steps::scaled(STEP_ROWS, 3)
 }
-/// Raw bytes that count as one more row, so that a step over large messages is as short.
+/// This many bytes of payload count as one more row, so that large messages do not make a step longer.
 const ROW_BYTES: usize = 4 << 10;
 
 pub(super) struct Update<'a> {
@@ -35,13 +37,14 @@ pub(super) struct Update<'a> {
     pub(super) has_format_6: bool,
     pub(super) publishers: &'a mut Publishers,
     pub(super) task_records: &'a mut TaskRecords,
-    /// As it was before this change.
+    /// The store's usage before this change.
     pub(super) usage: StoreUsage,
     pub(super) wall_clock: &'a WallClock,
     pub(super) key_log: &'a mut KeyLog,
     pub(super) spans: &'a mut Spans,
-    /// The new values of the header's fields.
+    /// The new value of `Header::charged`: the bytes of the channel's rows that count against the storage limits.
     pub(super) charged: u64,
+    /// The new value of `Header::timer`.
     pub(super) timer: Option<Moment>,
     /// How many more rows background work may handle.
     pub(super) budget: usize,

@@ -1,4 +1,5 @@
-//! Converts log time to the time of day. The result is only shown to clients, and no deadline depends on it.
+//! Converts log time (the replicated clock in the log entries) to the time of day, for the start and finish times of tasks. The result is
+//! only shown to clients, and no deadline depends on it.
 
 use super::keys::{Key, Space};
 use super::map::{Map, Result};

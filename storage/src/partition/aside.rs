@@ -1,7 +1,8 @@
-//! Keeps the files that do not belong to the current group, in a subdirectory `aside-NUMBER`.
+//! Moves a store and its log into a subdirectory `aside-NUMBER` instead of deleting them, if they are unreadable or belong to another Raft
+//! group. Only the operator deletes them.
 //!
-//! The manifest is first renamed to `aside-NUMBER.moving` and moves last. So a move that is interrupted continues at the next start,
-//! and a store is never separated from its log.
+//! The manifest, which lists the store's files, is first renamed to `aside-NUMBER.moving` and moves last. So an interrupted move continues
+//! at the next start, and a store is never separated from its log.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use super::wal::Wal;
 use crate::machine::StoreError;
 
 const PREFIX: &str = "aside-";
-/// Each file that can be the root of a store, with the suffix that it has during a move.
+/// Each file whose presence means that the directory has a store, with the suffix that it has during a move.
 const ROOTS: [(&str, &str); 2] = [(MANIFEST_FILE, ".moving"), (LEGACY_FILE, ".pending")];
 
 fn numbers(names: &[String]) -> BTreeSet<u64> {
@@ -62,12 +63,12 @@ pub(super) fn finish_interrupted_move(cx: &mut Context<'_>) -> Result<(), StoreE
     Wal::remove_files(cx.directory, 0)?;
     cx.directory.rename(pending, &format!("{target}/{root}"))?;
     cx.directory.sync()?;
-    warn_of(cx, target);
+    warn_about_move(cx, target);
     Ok(())
 }
 
-/// A `store.redb` takes precedence over a manifest. Either its adoption was interrupted, and the manifest lists nothing else. Or an
-/// earlier version has run here since, and has not seen the manifest's files.
+/// Moves or removes a manifest that a `store.redb` (the store of wrs 0.4) supersedes. Either the upgrade from that file was interrupted,
+/// and the manifest lists nothing else. Or an earlier version of wrs has run here since, and has not seen the manifest's files.
 pub(super) fn move_superseded_store(cx: &mut Context<'_>) -> Result<(), StoreError> {
     let names = cx.directory.list()?;
     if store::root_file(&names) != Some(LEGACY_FILE) {
@@ -84,11 +85,11 @@ pub(super) fn move_superseded_store(cx: &mut Context<'_>) -> Result<(), StoreErr
         cx.directory.rename(name, &format!("{target}/{name}"))?;
     }
     cx.directory.sync()?;
-    warn_of(cx, &target);
+    warn_about_move(cx, &target);
     Ok(())
 }
 
-fn warn_of(cx: &mut Context<'_>, target: &str) {
+fn warn_about_move(cx: &mut Context<'_>, target: &str) {
     cx.warn(format!(
         "files that are unreadable or belong to another storage were moved to partition-0/{target}; delete that \
          directory if you do not need them"

@@ -1,4 +1,4 @@
-//! Work that runs beside the partition's thread.
+//! Runs slow disk work, such as checkpoints, merges and verification, on another thread while the storage thread continues.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::disk::Directory;
 use crate::machine::StoreError;
 
-/// How often the partition looks whether work is done, if it has something to do afterwards.
+/// How often the storage thread polls for the end of background work that it is waiting for.
 pub(super) const POLL_MS: u64 = 10;
 
 enum State<T> {

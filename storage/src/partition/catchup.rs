@@ -1,7 +1,7 @@
-//! Brings a replica up to date that needs entries which Raft no longer has in memory.
+//! On the storage leader, brings a lagging replica up to date when it needs entries that Raft no longer has in memory.
 //!
-//! If the entries are still on disk, they are sent as ordinary appends. Otherwise the replica first gets a copy of the store. Raft
-//! sends it nothing meanwhile, and takes over once it has acknowledged an entry that is in memory.
+//! If the entries are still on disk, they are sent as ordinary appends. Otherwise the replica first gets a copy of the store. Raft sends
+//! the replica nothing meanwhile, and takes over once the replica has acknowledged an entry that is in memory.
 
 use std::collections::VecDeque;
 

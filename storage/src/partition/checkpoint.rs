@@ -1,4 +1,6 @@
-//! The record that says whose store this is, and which log entries it contains.
+//! The metadata that is saved with each checkpoint of the store: the Raft group and the node that own it, and the last applied log entry.
+//!
+//! A `Founding` identifies a group by its creation. An *incarnation* is a random number that tells a node's files from its earlier ones.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -7,7 +9,7 @@ use wrs_raft::{Conf, Incarnation, NodeId, SnapshotMeta, Stay};
 use crate::machine::StoreError;
 use crate::protocol::{self, Founding};
 
-/// The first byte of the record. It covers the rows and the log.
+/// The first byte of the encoded checkpoint. This version number also covers the formats of the rows and the log.
 const FORMAT: u8 = 1;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -23,7 +25,7 @@ pub(super) struct Checkpoint {
 pub(super) enum LogState {
     /// The store was just created, copied or recovered. Opening it replaces any log with an empty one that has this term and vote.
     Pending { term: u64, vote: Option<u64> },
-    /// This record was durable, so a log that ends before it is damaged.
+    /// The write-ahead log was durable up to this record number, so a log that ends earlier is damaged.
     Started { record: u64 },
 }
 

@@ -1,4 +1,4 @@
-//! What all parts of the partition use during one step.
+//! `Context`, which the storage thread passes to all its parts: the time, the cluster's membership, the data directory and the output.
 
 use super::disk::Directory;
 use super::peer::PeerMessage;
@@ -33,7 +33,7 @@ pub(super) struct Context<'a> {
     pub(super) view: &'a View,
     pub(super) directory: &'a Directory,
     pub(super) sizes: &'a Sizes,
-    /// As of the last check.
+    /// The free disk space, as of the last check.
     pub(super) free_bytes: u64,
     pub(super) random: &'a mut Random,
     pub(super) output: &'a mut dyn FnMut(Output),

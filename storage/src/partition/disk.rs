@@ -1,4 +1,4 @@
-//! The file system, as the partition sees it.
+//! The file system interface of the durable storage. A host or a simulator implements `Disk` and `File`, and `Directory` wraps them.
 
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,6 @@
-//! Finds out what a node's files are worth, and creates, recovers and removes them.
+//! Opens, creates, recovers and removes a replica's files as a whole: its store, and its write-ahead log.
+//!
+//! A *recovery* starts a new Raft group from one node's files after the majority was lost. A `Founding` identifies a group by its creation.
 
 use wrs_raft::{Boot, Entry, EntryKind, HardState, NodeId, RecordId};
 
@@ -113,7 +115,7 @@ fn last_entry(checkpoint: &Checkpoint, entries: &[Entry]) -> (u64, u64) {
     entries.last().map_or((checkpoint.position.term, checkpoint.position.index), |entry| (entry.term, entry.index))
 }
 
-/// What a recovery could make of the files, which must be closed. This reads the whole store.
+/// Reports what data the files could contribute to a recovery. They must be closed. This reads the whole store.
 pub(super) fn take_inventory(cx: &mut Context<'_>) -> Inventory {
     let mut inventory = Inventory::Empty;
     let result = catch_panic(|| {

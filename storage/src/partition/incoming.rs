@@ -1,4 +1,4 @@
-//! Receives a copy of the leader's store.
+//! Receives a copy of the leader's store in chunks, on a replica that is new or too far behind to catch up from the log.
 
 use super::context::Context;
 use super::peer::Chunk;

@@ -1,4 +1,7 @@
-//! Whether a node has a replica, and how it gets and loses one.
+//! The lifecycle of a node's storage replica: opening its files, receiving a copy from the leader, recovery, and closing after an error.
+//!
+//! To *found* a Raft group is to create it. The cluster's *control log* records that as a `Founding`, so that all nodes use the same group.
+//! An *incarnation* is a random number that tells a node's files from its earlier ones.
 
 use super::aside;
 use super::checkpoint::{Checkpoint, LogState, Position};
@@ -29,7 +32,7 @@ enum State {
     Vacant {
         incarnation: u64,
         files: Files,
-        /// What the files are worth, once a recovery has asked.
+        /// What data the files could contribute to a recovery, once one has asked.
         inventory: Option<Inventory>,
     },
     Open(Box<Replica>),
@@ -102,7 +105,7 @@ impl Lifecycle {
         matches!(self.state, State::Vacant { files: Files::Foreign, .. })
     }
 
-    /// Leaves a time in which the thread was blocked out of all waits.
+    /// Extends the replica's log time and the wait for readiness by `stall_ms`, during which the thread was blocked.
     pub(super) fn postpone(&mut self, stall_ms: u64) {
         self.readiness.postpone(stall_ms);
         if let Some(replica) = self.replica() {
@@ -217,7 +220,7 @@ impl Lifecycle {
         checkpoint: Option<Position>,
     ) -> Result<(), StoreError> {
         if let Some(position) = checkpoint {
-            // The leader would take this node for unfit, and start to serve without it. Its next probe gets a report.
+            // A report now would make the leader consider this node unusable, and serve without it. The next probe gets a report.
             if matches!(self.state, State::Opening) {
                 return Ok(());
             }
@@ -356,7 +359,7 @@ impl Lifecycle {
         self.poll_recovery(cx);
         let can_found = match self.state {
             State::Vacant { files: Files::None | Files::Foreign, .. } => true,
-            // They may be from an earlier cluster, and must not keep this one from storing anything.
+            // The damaged files may be from an earlier cluster, and must not keep this cluster from storing anything.
             State::Vacant { files: Files::Damaged, .. } => cx.view.members.len() > 1,
             _ => false,
         };

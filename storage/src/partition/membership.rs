@@ -1,4 +1,5 @@
-//! The leader's choice of replicas, and of its own successor.
+//! How the storage leader chooses the nodes that hold a replica, and a successor for itself. It decides from the *reports* with which the
+//! nodes respond to its periodic *probes*. A new replica joins as a Raft learner, and becomes a voter once it has caught up.
 //!
 //! A voter that may still have its files is removed only after its replacement votes.
 
@@ -30,7 +31,7 @@ struct Received {
 #[derive(Default)]
 pub(super) struct Membership {
     reports: BTreeMap<u64, Received>,
-    /// The latest from each follower, with its session.
+    /// The latest disk capacity that each follower has reported, with the follower's node session.
     rooms: BTreeMap<u64, (u64, Room)>,
     /// When each member of the group was last known to be usable.
     present_at: BTreeMap<u64, u64>,
@@ -173,7 +174,7 @@ impl Membership {
         }
     }
 
-    /// A voter that the group is complete without, and the reason to remove it.
+    /// Returns a voter that the group no longer needs, and the reason to remove it.
     fn replaced_voter(&self, cx: &Context<'_>, raft: &Raft) -> Option<(u64, &'static str)> {
         let voters = || raft.conf().voters.iter().map(|node| node.0);
         let is_sound = |node: &u64| !is_leaving(cx, *node) && self.is_complete(cx, raft, *node);

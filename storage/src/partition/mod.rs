@@ -1,4 +1,4 @@
-//! One node's part of the partition.
+//! One node's replica of the *partition*, the Raft group that stores all durable channels.
 //!
 //! [`Partition`] is driven by one thread. It blocks on its [`Disk`], which also runs its checkpoints, merges and checks in the background.
 //! It has no clock, thread or randomness of its own, so a simulator can run it with the real log and the real store.
@@ -66,7 +66,7 @@ use crate::protocol::{BackupCommand, BackupError, BackupEvent, DiskStatus, Input
 
 /// How often the free disk space is checked. The partition also steps this often when nothing else is due.
 const DISK_CHECK_INTERVAL_MS: u64 = 1_000;
-/// A step that is this late follows a stall.
+/// If a call of `step` is this late, the thread counts as having been blocked.
 const STALL_MS: u64 = 1_000;
 
 /// All times are milliseconds on one monotonic clock.
@@ -78,7 +78,7 @@ pub struct Partition {
     random: Random,
     /// `None` before the first input.
     view: Option<View>,
-    /// A file system that cannot report its free space counts as empty.
+    /// `u64::MAX` if the file system cannot report its free space.
     free_bytes: u64,
     disk_check_at: u64,
     /// The free space is also checked once this many bytes have been written.

@@ -1,8 +1,9 @@
-//! Slows writes down while checkpoints fall behind, so that the partition's thread never waits for one.
+//! Backpressure from the disk: slows writes down while checkpoints fall behind, so that the storage thread never waits for one. A
+//! *checkpoint* writes the rows that have changed in memory to the disk, and a *merge* compacts the resulting files.
 //!
-//! The changes that collect during a checkpoint have a limit. Half of it is free. The other half opens in proportion to the
-//! checkpoint's progress, so appends are admitted in small steps, at the rate at which the disk takes them. While merges are
-//! behind, the whole limit also opens in proportion to their progress.
+//! The changes that collect during a checkpoint have a size limit. Appends may use half of it at once. The other half becomes available in
+//! proportion to the checkpoint's progress, so appends are admitted at the rate at which the disk takes them. While merges are behind, the
+//! whole limit also becomes available only in proportion to their progress.
 
 use std::collections::VecDeque;
 

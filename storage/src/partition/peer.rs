@@ -1,4 +1,5 @@
-//! The messages between the nodes of the partition. Each is encoded with postcard, after the id of its group.
+//! The messages between the storage threads of different nodes. Each is encoded with postcard, after the id of its Raft group. An
+//! *incarnation* is a random number that tells a node's files from its earlier ones.
 //!
 //! Nodes of different versions exchange them, so new variants go at the end and existing ones never change.
 
@@ -33,7 +34,7 @@ pub(super) enum PeerMessage {
         node: u64,
         inventory: Inventory,
     },
-    /// From a follower to its leader: before each report, and whenever it changes on a nearly full disk.
+    /// A follower's disk capacity. It is sent to the leader before each report, and whenever it changes on a nearly full disk.
     Room {
         node: u64,
         room: Room,
@@ -89,9 +90,9 @@ impl Holding {
 /// A part of a copy of the store.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Chunk {
-    /// Random.
+    /// A random id that all chunks of one copy share.
     pub(super) transfer: u64,
-    /// From 0.
+    /// The number of the chunk, from 0.
     pub(super) sequence: u64,
     /// The recipient's incarnation.
     pub(super) incarnation: u64,

@@ -1,7 +1,8 @@
-//! Decides when a starting node is ready: once the replica that it has or needs votes.
+//! Decides when a starting node reports that it is ready: once its storage replica is a voter, or the Raft group has enough voters without
+//! it.
 //!
-//! An operator who waits for each node therefore never stops one while another's copy is incomplete. If the storage cannot get
-//! there by itself, the node becomes ready anyway, because its other channels work.
+//! An operator who waits for each node in a rolling restart therefore never stops one while another's copy is incomplete. If the storage
+//! makes no progress, the node becomes ready anyway, because its channels that are not durable work.
 
 use super::checkpoint::Position;
 use super::context::Context;
@@ -61,10 +62,10 @@ impl Readiness {
             (None, Some(position)) => is_complete_without_this_node(cx, position),
             (_, None) => false,
         };
-        // Nobody can help the only member.
-        let is_hopeless = replica.is_none() && cx.view.founding.is_some() && cx.view.members.len() == 1;
+        // No other node can supply a copy to the only member.
+        let has_no_copy_source = replica.is_none() && cx.view.founding.is_some() && cx.view.members.len() == 1;
         if !is_complete {
-            if !is_hopeless && cx.now < *self.progressed_at.get_or_insert(cx.now) + PATIENCE_MS {
+            if !has_no_copy_source && cx.now < *self.progressed_at.get_or_insert(cx.now) + PATIENCE_MS {
                 return;
             }
             cx.warn("this node is ready without a working replica; do not stop another node".to_owned());

@@ -1,7 +1,8 @@
-//! An operator's request to continue from this node's files.
+//! Disaster recovery: an operator's request to start a new Raft group from this node's files, after the storage has lost its majority.
 //!
-//! The node first asks the other members what they have, and treats silence as data. It then has the new group recorded in the
-//! control log, and only afterwards changes its files. So a recovery that is interrupted, or loses against another, destroys nothing.
+//! The node first asks the other members what data they have, and assumes that one that does not respond may have some. It then has the new
+//! group recorded in the cluster's control log, and only afterwards changes its files. So a recovery that is interrupted, or loses against
+//! a concurrent one, destroys nothing.
 
 use std::collections::BTreeMap;
 
@@ -69,7 +70,7 @@ impl Recovery {
         if !is_alone && let Some(node) = leading.or(replica.and_then(Replica::leader)) {
             return Some(format!("it is working, with node {node:016x} as its leader"));
         }
-        // It may be the leader.
+        // A live member that has not responded may be the leader.
         if let Some((node, _)) = cx.peers().find(|(node, _)| responses.get(node).is_none_or(Option::is_none)) {
             return Some(format!(
                 "node {node:016x} has not responded; retry when it has checked its files, or stop it"

@@ -1,4 +1,7 @@
-//! An open replica: Raft, its write-ahead log, and the state machine in its store.
+//! A running storage replica. It connects Raft, the write-ahead log and the state machine, and takes *checkpoints*, which save the applied
+//! state so that older log entries can be dropped.
+//!
+//! On the leader, it also runs a `Supervisor`, which manages the other replicas, and a `Service`, which serves the shards' requests.
 
 use std::time::Duration;
 
@@ -58,7 +61,7 @@ pub(super) struct Replica {
     scrub: Scrub,
     store: Store,
     machine: Machine,
-    /// The last durable one.
+    /// The last durable checkpoint.
     checkpoint: Checkpoint,
     next_checkpoint: Option<PendingCheckpoint>,
     checkpoint_at: Option<u64>,
@@ -68,6 +71,7 @@ pub(super) struct Replica {
     /// Committed entries that the machine has not applied yet. It is empty between steps.
     unapplied: Vec<Entries>,
     applied: u64,
+    /// Whether the state machine has ever applied an entry.
     is_in_use: bool,
     /// The stored bytes at the last checkpoint.
     stored_bytes: u64,
@@ -292,7 +296,7 @@ impl Replica {
         }
     }
 
-    /// Saves waiting for the election timeout. The pre-vote keeps this from disturbing a leader.
+    /// Schedules an election without waiting for the election timeout. Raft's pre-vote keeps it from disturbing a live leader.
     fn schedule_campaign(&mut self, cx: &Context<'_>) {
         let voters = self.raft.conf().voters.iter();
         let earlier = voters.filter(|node| node.0 < cx.view.node && cx.session_of(node.0).is_some()).count();
@@ -601,7 +605,7 @@ impl Replica {
         self.start_service(cx)
     }
 
-    /// Saves the next start from replaying the log, unless that would mean waiting for the check.
+    /// Takes a last checkpoint, so that the next start need not replay the log. It is skipped while the store is still being verified.
     pub(super) fn stop(&mut self, cx: &mut Context<'_>) -> Result<(), StoreError> {
         self.store.poll_check()?;
         if self.store.is_checked() { self.take_checkpoint(cx) } else { Ok(()) }

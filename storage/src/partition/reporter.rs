@@ -1,4 +1,4 @@
-//! Tells the shards the partition's status, and the log who leads.
+//! Reports the storage's status to the node's shards, and logs each change of the leader for the operator.
 
 use super::context::Context;
 use super::lifecycle::Lifecycle;

@@ -1,6 +1,8 @@
-//! Creates the files of a new group from a backup or from a copy of a replica's files, while no node runs.
+//! Restores the durable storage while no node runs: creates the files of a new Raft group from a backup, or from a copy of a replica's
+//! files.
 //!
-//! The group has a later generation than its source, so its first leader changes all log ids and ends all leases before it serves.
+//! The new group has a later *generation* (a count of restores and recoveries) than its source. Its first leader therefore changes the
+//! prefix of all cursors and ends all leases before it serves.
 
 use super::background::catch_panic;
 use super::checkpoint::Checkpoint;
@@ -75,8 +77,8 @@ impl Restore {
         })
     }
 
-    /// Does the same with everything that is readable in a replica's files, which it does not change. `recorded` is the group that
-    /// the control log beside them names.
+    /// Like `finish`, but from everything that is readable in a replica's files, which it does not change. `recorded` is the group that the
+    /// control log beside those files names.
     pub fn copy_from(mut self, source: impl Disk + 'static, recorded: Founding, node: u64) -> Result<Restored, String> {
         let source = Directory::new(Box::new(source));
         let names = source.list().map_err(|error| error.to_string())?;

@@ -1,4 +1,4 @@
-//! Connects the leader's service to Raft and to the shards, for the duration of one leadership.
+//! Connects `Leader`, which serves the shards' requests for durable channels, to Raft and to the node's output while this node leads.
 
 use wrs_raft::{Input, Raft, ReadToken, Ticket};
 
@@ -9,7 +9,7 @@ use crate::leader::Leader;
 use crate::machine::{Machine, Map, StoreError};
 use crate::protocol::{Leadership, Output, Request, ShardAddr};
 
-/// The most that the responses in one output cost together. A larger response has an output of its own.
+/// The most bytes, by `Response::cost`, of the responses in one output. A larger response has an output of its own.
 const OUTPUT_COST_MAX: u64 = 256 << 10;
 
 /// A read that waits for a majority to confirm the leadership.

@@ -1,4 +1,4 @@
-//! The sizes and intervals that shape the partition's use of the disk and the network.
+//! The tuning constants of the durable storage. Sizes are in bytes, unless a field counts something else.
 
 /// The simulator uses small values, so that short runs reach every limit.
 #[derive(Clone, Copy, Debug)]
@@ -13,7 +13,7 @@ pub(crate) struct Sizes {
     pub(crate) checkpoint_interval_ms: u64,
     /// A store up to this size is always checked before it serves.
     pub(crate) checked_first: u64,
-    /// The time from the opening of a larger one to its first scrub, which would compete with the replay of the log.
+    /// The time from the opening of a larger store to its first scrub (full verification), which would compete with the replay of the log.
     pub(crate) first_scrub_ms: u64,
     /// The time between two scrubs of an empty store.
     pub(crate) scrub_interval_ms: u64,
@@ -21,13 +21,13 @@ pub(crate) struct Sizes {
     pub(crate) preallocation: u64,
     /// How much of the log is kept for a replica that is absent.
     pub(crate) retained_log: u64,
-    /// The entries or rows in one message to a peer. A message holds at least one.
+    /// The bytes of entries or rows in one message to a peer. A message holds at least one entry or row.
     pub(crate) message: u64,
-    /// The rows in one part of a backup. A part holds at least one.
+    /// The bytes of rows in one part of a backup. A part holds at least one row.
     pub(crate) backup_part: u64,
-    /// The rows in a block of a table, which is read and verified as a whole. A block holds at least one.
+    /// The bytes of rows in a block of a table, which is read and verified as a whole. A block holds at least one row.
     pub(crate) block: usize,
-    /// The blocks that share an index and a filter.
+    /// The number of blocks that share an index and a filter.
     pub(crate) group_blocks: usize,
     /// The size of a table in a small store. It is also the work of one step of a merge.
     pub(crate) table: u64,
@@ -39,7 +39,7 @@ pub(crate) struct Sizes {
     pub(crate) low_disk: u64,
     /// The disk space that appends leave free on the followers in the leader's majority. It lets them commit leases, acks and deletes.
     pub(crate) follower_reserve: u64,
-    /// The disk space that the short log needs. A replica with less accepts no appends.
+    /// The disk space that the log needs when it is kept short on a nearly full disk. A replica with less accepts no appends.
     pub(crate) log_room: u64,
     /// The free disk space that is needed to reopen the files after the disk was full.
     pub(crate) reopen: u64,

@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use super::sizes::Sizes;
 
-/// Only this share of the room is offered at a time, since a stored byte can take more than one on disk. Each checkpoint offers
-/// the same share of what is left.
+/// Free space is divided by this factor, since a stored byte can take more than one on disk. The capacity is computed again after each
+/// checkpoint, from the space that is left then.
 const AMPLIFICATION: u64 = 2;
 
-/// What a follower tells its leader.
+/// The disk capacity that a follower reports to its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Room {
     /// The most stored bytes that it can hold.

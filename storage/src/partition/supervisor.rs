@@ -1,4 +1,6 @@
-//! What a leader does for the other replicas: it probes them, changes the membership, runs catch-ups and hands over.
+//! How the storage leader manages the other replicas. It *probes* each node periodically for a report of its state, adds and removes
+//! replicas, runs *catch-ups* for those that are too far behind for Raft, and hands the leadership over to a node that is in a better
+//! state.
 
 use std::collections::BTreeMap;
 

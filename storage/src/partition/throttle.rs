@@ -1,6 +1,7 @@
-//! Slows producers, so that a catch-up ends even if they are faster than the replica's link or disk.
+//! Slows the storage leader's proposals while a lagging replica catches up, so that the replica succeeds even if publishers are faster than
+//! its link or disk.
 
-/// The replica must acknowledge this many bytes for each new one.
+/// The replica must acknowledge this many bytes for each newly proposed byte.
 const SPEEDUP: u64 = 4;
 /// Producers do not wait for a replica that has acknowledged nothing for this long.
 const PATIENCE_MS: u64 = 1_000;
@@ -8,7 +9,7 @@ const PATIENCE_MS: u64 = 1_000;
 #[derive(Default)]
 pub(super) struct Throttle {
     is_engaged: bool,
-    /// The bytes by which the producers are ahead.
+    /// The proposed bytes that the replica's acknowledgements have not yet made up for. Proposals wait until it is 0.
     excess: u64,
     acknowledged_at: u64,
 }

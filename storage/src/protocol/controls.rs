@@ -1,4 +1,6 @@
-//! What operators control and observe in a queue: limits, totals, failures and schedules.
+//! The types with which operators control and observe a work queue: limits, totals, failures and schedules.
+//!
+//! A *schedule* adds a task at recurring times, its *runs*. A node *offers* each due run, and the store adds it unless it already has.
 
 use std::num::NonZeroU32;
 
@@ -36,7 +38,7 @@ pub struct QueueTotals {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct QueueActivity {
     pub is_paused: bool,
-    /// The takes of all shards that wait for a task.
+    /// How many requests for tasks are waiting, on all shards.
     pub waiting_workers: u64,
     pub totals: QueueTotals,
     /// How long a task has waited for a worker while no lease has started and no task has succeeded. It is present from storage
@@ -51,12 +53,12 @@ pub struct QueueActivity {
 /// When and where a task's attempt has failed.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Failure {
-    /// Milliseconds since 1970. An expired lease has none, because the log has no wall clock.
+    /// Milliseconds since 1970. Only a nack reports a time, so an expired lease has none.
     pub time: Option<u64>,
     pub stack: Option<String>,
 }
 
-/// The latest past run of a schedule. All times are in milliseconds since 1970.
+/// A request to add the latest due run of a schedule. All times are in milliseconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Offer {
     pub due: u64,
@@ -64,7 +66,7 @@ pub struct Offer {
     pub definition: u64,
     /// When the node began to offer this definition.
     pub since: u64,
-    /// An [`Offered::after`] that is too far in the future. If the queue still has it, it is reset to the append's time.
+    /// An [`Offered::after`] that is too far in the future. If the queue still stores that time, the queue resets it to the append's time.
     ///
     /// The queue cannot decide that by itself, because an offer that was delayed also has an old time.
     pub resets: Option<u64>,

@@ -1,4 +1,4 @@
-//! The messages between shards and the partition.
+//! The messages between shards and the *partition*, the Raft group that stores all durable histories and work queues.
 //!
 //! They are encoded with postcard, on a node and between nodes. Postcard identifies variants and fields by their position, and
 //! [`Operation`] is also stored in the log, so new variants go at the end and existing ones never change.
@@ -44,7 +44,7 @@ pub use tasks::{
     TaskInfo, TaskList, TaskStatus,
 };
 
-/// A shard in one node session.
+/// The address of a shard. `session` identifies its node for one period of live membership in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
 pub struct ShardAddr {
     pub session: u64,
@@ -122,14 +122,14 @@ pub enum Kind {
         attempts: Option<u32>,
         backoff_ms: u64,
     },
-    /// Every replica must support that.
+    /// A queue with options. It may be used only if every replica supports this variant.
     QueueWithOptions {
         lease_ms: u64,
         attempts: Option<u32>,
         backoff_ms: u64,
         options: QueueOptions,
     },
-    /// The durations are narrow, because a larger variant would enlarge every append.
+    /// The durations are `u32`, because a larger variant would enlarge every append.
     QueueWithLimits {
         lease_ms: u32,
         attempts: Option<u32>,

@@ -1,4 +1,8 @@
-//! What a node's shards exchange with its own part of the partition. Shard 0 carries messages to and from other nodes.
+//! The messages between a node's shards and its storage thread, which runs the node's replica of the *partition* (the Raft group of all
+//! durable channels). Shard 0 relays the messages to and from other nodes.
+//!
+//! The *control log* is the log of the cluster's other Raft group, which holds its membership. A `ticket` matches a response to its
+//! request.
 
 use serde::{Deserialize, Serialize};
 
@@ -63,7 +67,8 @@ pub enum Output {
     Responses { to: ShardAddr, leadership: Leadership, responses: Vec<Response> },
     /// For the partition on the node with this session.
     Peer { session: u64, message: Blob },
-    /// Files for this group exist. Shard 0 proposes it to the control log until [`View::founding`] has this or a later generation.
+    /// This node has created the files of a new group. Shard 0 proposes the founding to the control log until [`View::founding`] has this
+    /// or a later generation.
     Founded(Founding),
     /// Sent when the leadership or the health changes, and at most once a second for other changes.
     Status(Status),
@@ -75,7 +80,7 @@ pub enum Output {
     Fatal(String),
     /// Sent every second, so its absence shows that the thread is blocked.
     Disk(DiskStatus),
-    /// The replica that this node has or needs votes, or that would take an operator. It is sent once per node id.
+    /// The node is ready: its replica is a voter, it needs none, or waiting longer would not help. It is sent once per node id.
     Ready { node: u64 },
     /// Like [`Output::Peer`], but it is small, may overtake those, and may be lost.
     UrgentPeer { session: u64, message: Blob },
@@ -103,10 +108,10 @@ pub struct DiskStatus {
 pub struct Founding {
     /// From 1. Each recovery adds one.
     pub generation: u64,
-    /// Random.
+    /// The random id of the group.
     pub group: u64,
     pub node: u64,
-    /// The incarnation of the founder's files.
+    /// A random number that distinguishes the founder's files from any earlier ones on that node.
     pub incarnation: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Decides when a node offers a schedule's run to its queue. All times are in milliseconds since 1970, on that node's clock.
+//! Drives a schedule (a recurring task): decides when a node *offers* a due run to the queue, which adds each run at most once. A
+//! *definition* is a digest of the schedule's expression and time zone. All times are in milliseconds since 1970, on that node's clock.
 
 use super::{Offer, Offered, Overdue, RunOffer, Settlement};
 
@@ -14,7 +15,7 @@ pub struct Offerer {
     since: u64,
     /// The queue adds no run up to this time. It is unknown until an offer has its result.
     covered: Option<u64>,
-    /// A run of the previous definition, and whether this one has it too.
+    /// A run of the previous definition that was due but not added before the edit, and whether this definition has that run too.
     overdue: Option<(Overdue, bool)>,
 }
 

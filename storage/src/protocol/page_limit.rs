@@ -1,4 +1,5 @@
-//! The size of a page of a history, in every store.
+//! The limits on one page of a history read, which all stores share. An *ordinary* page has the default size, and a reader can ask for a
+//! multiple of it.
 
 /// The most bytes of frames in an ordinary page, unless the first frame alone is longer.
 pub const PAGE_BYTES: usize = 256 << 10;

@@ -1,4 +1,7 @@
-//! What a shard asks of the leader.
+//! The requests that a shard sends to the storage leader, for durable histories and work queues.
+//!
+//! A *feed* is a channel that collects copies (*records*) of the messages of several *source* histories. A message *waits* until it is
+//! copied. A *group* is either a set of tasks in a queue (named by a string), or a set of channels with one `Quota` (named by a number).
 //!
 //! The requests of one shard arrive in order, and so do the responses to it. A `ticket` is unique on its shard.
 
@@ -315,7 +318,7 @@ pub struct Replacement {
     pub offer: Option<Offer>,
 }
 
-/// The options of tasks that each have their own terms. They need room as if none of them replaced a task.
+/// The options of tasks that each have their own delay and identity. They need room as if none of them replaced a task.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MixedTasks {
     pub options: AppendOptions,
@@ -369,7 +372,7 @@ pub struct Feeds {
     pub keys: Vec<ChannelKey>,
 }
 
-/// The limit for what all channels of a group are charged.
+/// The limit for the stored bytes of all channels in a quota group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Quota {
     /// Any number but 0.
@@ -526,6 +529,7 @@ pub enum Start {
     Age(u64),
 }
 
+/// The messages that a read of a history asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Wanted {
     pub start: Start,

@@ -1,4 +1,7 @@
-//! What the leader sends to a shard. Nothing is sent before it is committed.
+//! The responses that the storage leader sends to a shard. Nothing is sent before it is committed.
+//!
+//! A `ticket` is the id of the request. Existing variants cannot gain fields, so some variants exist only to encode another one with newer
+//! fields. `Response::normalize` converts them back.
 
 use serde::{Deserialize, Serialize};
 
@@ -141,7 +144,7 @@ pub enum Response {
     },
 }
 
-/// The oldest messages of one source that wait for a feed.
+/// The oldest messages of one source channel that a feed has yet to copy.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Waiting {
     pub source: ChannelKey,
@@ -268,7 +271,7 @@ impl Response {
         }
     }
 
-    /// What this counts towards the flow control window from the leader to a shard.
+    /// The bytes that this response counts towards the flow control window from the leader to a shard.
     pub fn cost(&self) -> u64 {
         const OVERHEAD: usize = 128;
         // A shard credits what the leader has counted, so all versions must agree on the costs.

@@ -1,4 +1,4 @@
-//! The rules by which every store recognizes a retried message, or says that it cannot.
+//! Idempotent publishing: the rules by which every store recognizes a retried message by its key, or reports that the outcome is unknown.
 //!
 //! A shipped client numbers its messages, like Kafka's idempotent producer. A store keeps one [`PublisherRecord`] per channel and
 //! publisher instead of one key per message, so the cost does not grow with the traffic. A store also notes when it has evicted a
@@ -64,8 +64,8 @@ impl StrictKeys {
         self.resent_ms.map(|resent| u64::from(resent) + TRANSIT_MS_MAX)
     }
 
-    /// Decides from the publisher's record, the offset that the ordinary key has, and the time since the last use of whatever was
-    /// evicted from this append's table.
+    /// Decides whether the append is new. `by_key` is the offset that is stored for its ordinary key. `evicted_age_ms` is the time since
+    /// the last use of any key or record that the store has evicted early from this append's table.
     pub fn verdict(
         &self,
         record: Option<&PublisherRecord>,
@@ -133,7 +133,7 @@ impl PublisherRecord {
     fn find(&self, sequence: u64) -> Verdict {
         match self.runs.get(self.position(sequence)) {
             Some(run) if run.sequence <= sequence => Verdict::Stored(run.offset + (sequence - run.sequence)),
-            // This is a delayed copy of a message that its publisher has settled.
+            // This is a delayed copy of a message that its publisher no longer retries.
             _ if sequence < self.floor => Verdict::Unknown,
             _ => Verdict::New,
         }
@@ -169,7 +169,7 @@ impl PublisherRecord {
         }
         match position.checked_sub(1).and_then(|previous| self.runs.get_mut(previous)) {
             Some(run) if run.end() == sequence && run.offset + run.count == offset => run.count += 1,
-            // A settled run is about to be removed, and reusing its place saves an allocation.
+            // A run below the floor is about to be removed, and reusing its place saves an allocation.
             Some(run) if run.end() <= self.floor => *run = Run { sequence, count: 1, offset },
             _ => self.runs.insert(position, Run { sequence, count: 1, offset }),
         }

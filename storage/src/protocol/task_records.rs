@@ -1,4 +1,5 @@
-//! Who runs a task, and how it has ended.
+//! The types that describe who runs a task of a work queue, and how the task has ended. A queue with the `keep` setting stores them in a
+//! *record* of each finished task.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! Deletes tasks that have not been acknowledged, and works through the tasks of a list or a group in bounded steps.
+//! Cancels the tasks of a work queue, and retries the dead letters of a task group. A bulk operation runs in *steps*: each write handles a
+//! bounded number of tasks, and returns a `Cancellation` from which the next write continues.
 
 use super::dead::Sweep;
 use super::listing::{Selection, TaskReader};
@@ -15,7 +16,7 @@ impl Queue {
     }
 
     pub(super) fn find_state(&self, update: &Update, task: Cursor) -> Result<Option<TaskState>> {
-        // The rows of a history or of a deleted channel are no tasks.
+        // A history or a deleted channel has size 0 here, and its rows must not be read as tasks.
         let found = if self.size > 0 { self.reader(update).find(task)? } else { None };
         Ok(found.map(|(state, ..)| state))
     }
@@ -51,7 +52,8 @@ impl Queue {
         self.step(update, Selection::new(TaskList::Dead, Some(group)), Sweep::Retry, progress)
     }
 
-    /// Nothing records when a task became a dead letter, so its last lease decides whether it has entered that list meanwhile.
+    /// Cancels or retries the next batch of selected tasks. The time at which a task became a dead letter is not stored, so its last lease
+    /// decides whether it became one after the first step.
     fn step(
         &mut self,
         update: &mut Update,

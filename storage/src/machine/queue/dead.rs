@@ -1,4 +1,4 @@
-//! Dead letters.
+//! Lists, retries and discards the dead letters of a work queue: the tasks that have failed for good.
 //!
 //! Retrying or discarding all of them starts a new *epoch*, which empties the list at once. A *sweep* then moves or deletes the
 //! rows of the old epoch in bounded steps. Until it reaches a retried task, that task counts as delayed.

@@ -1,4 +1,4 @@
-//! The last error of a task, with its stack.
+//! Stores the error message and the stack trace with which a worker last nacked a task, as far as the storage limits allow.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use crate::machine::update::Update;
 use crate::machine::{groups, rows};
 use crate::protocol::{ChannelKey, Quota};
 
-/// What an error is charged in addition to its text.
+/// The bytes that an error counts against the storage limits, in addition to its text.
 const ERROR_CHARGE: u64 = 48;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -35,7 +35,8 @@ pub(in crate::machine) struct ErrorRoom {
 }
 
 impl ErrorRoom {
-    /// Stacks are often larger than their tasks. In an outage, they must not take the room of new ones, so they get half of each limit.
+    /// Stacks are often larger than their tasks. When many tasks fail, stacks must leave room for new tasks, so they are stored only while
+    /// less than half of each limit is used.
     pub(in crate::machine) fn new(
         update: &Update,
         store_room: u64,

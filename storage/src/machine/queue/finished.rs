@@ -1,4 +1,5 @@
-//! What a queue with `keep` records of a task that ends, and for how long. `task_records` stores the records of all queues.
+//! Writes, expires and lists the *records* of a work queue's finished tasks. A record lets clients look up a task's outcome for as long as
+//! the queue's `keep` setting says. `task_records` stores the records of all queues.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,10 +1,11 @@
-//! Groups of tasks, of which only the first few are active.
+//! Task groups in a work queue. At most `group_limit` tasks of a group are *active* (ready, delayed or leased) at a time. The others are
+//! *blocked*, and become active in order.
 //!
 //! A group has a row with the number of its active tasks. Its other tasks are in the blocked index, which no lease reads. A group
 //! has blocked tasks only while it is at the limit.
 //!
-//! A scan of that index reads a block from every run of the store, whereas filters lead to a single row at once. From format 4 on,
-//! the group's row therefore repeats the first of its blocked tasks, and the index is scanned only when those are used up.
+//! A scan of that index reads from every sorted run of the LSM store, whereas Bloom filters find a single row at once. From storage format
+//! 4 on, the group's row therefore also lists its first blocked tasks, and the index is scanned only when that list is used up.
 
 use serde::{Deserialize, Serialize};
 
@@ -61,7 +62,7 @@ struct GroupRow {
     waiting: Waiting,
 }
 
-/// The part of a group's row that format 4 has added. The default claims nothing, so it suits any older row.
+/// The part of a group's row that format 4 has added. The default, an empty and incomplete list, is correct for any older row.
 #[derive(Default, Serialize, Deserialize)]
 struct Waiting {
     upcoming: Vec<Upcoming>,
@@ -142,7 +143,7 @@ impl Queue {
         let new = || GroupRow { active: 0, waiting: Waiting { is_complete: true, ..Waiting::default() } };
         let mut row = rows::get(update.map, &group.key(update, Table::Active))?.unwrap_or_else(new);
         let is_blocked = row.active >= self.extra.options.group_limit.max(1);
-        // The row of a long group stays as it is.
+        // A task that is blocked beyond the listed ones does not change the row, unless a replaceable task is involved.
         let is_changed =
             !is_blocked || row.waiting.is_complete || row.waiting.replaceable.is_some() || identity.is_some();
 

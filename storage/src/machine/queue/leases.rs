@@ -1,4 +1,5 @@
-//! Leases: how they start, and each way in which they end.
+//! The leases of a work queue. A lease gives a task to one worker until a deadline. It ends with an ack, a nack, its expiry or the worker's
+//! disconnection, or when the worker gives the task back.
 
 use super::errors::{ErrorRoom, ErrorRow};
 use super::groups::group_charge;
@@ -15,7 +16,7 @@ use crate::machine::update::{Update, step_rows};
 use crate::protocol::{ChannelKey, DeadReason, Failure, Lease, Refusal, Task, TaskResult, Written};
 
 const BACKOFF_MAX_MS: u64 = 900_000;
-/// A wait for the rate that is longer than this sets the queue's timer.
+/// If the rate limit delays the next lease by more than this, the queue's timer is set. See `keep_time_for_rate`.
 const UNTIMED_WAIT_MS: u64 = 10_000;
 
 /// A worker's report of a failed attempt.
@@ -71,7 +72,7 @@ impl Queue {
         self.controls.throttle.allowance(self.counts.leased, time)
     }
 
-    /// Returns whether a change from `old` concerns the workers that wait.
+    /// Returns whether the change from `old` may let a waiting worker lease a task.
     pub(in crate::machine) fn wakes_workers(&self, old: &Queue) -> bool {
         let was_held_back = old.controls.throttle.is_in_use() && self.counts.ready > 0;
         let has_ended_lease = self.counts.leased < old.counts.leased;
@@ -79,8 +80,8 @@ impl Queue {
         self.counts.ready > old.counts.ready || (was_held_back && (has_ended_lease || has_new_throttle))
     }
 
-    /// The leader wakes the workers that wait for the rate. But it records the passing of log time only while a timer is set, so
-    /// without one a long wait would start again with every new leader.
+    /// Sets the queue's timer during a long wait for the rate limit. The leader wakes the waiting workers itself, but writes the passing
+    /// time to the log only while a timer is set. Without one, the wait would start again with every new leader.
     pub(super) fn keep_time_for_rate(&self, update: &mut Update) {
         let next = self.controls.throttle.next_lease(update.now.time);
         if let Some(next) = next.filter(|next| next - update.now.time > UNTIMED_WAIT_MS) {
@@ -215,7 +216,7 @@ impl Queue {
         Ok(Ok(Written::Done))
     }
 
-    /// `room` is the number of bytes that may still be charged.
+    /// `room` limits the bytes that the error and its stack may take.
     pub(in crate::machine) fn nack(
         &mut self,
         update: &mut Update,

@@ -1,4 +1,5 @@
-//! Finds tasks by their cursor or by their state.
+//! Read-only queries on a work queue: one task by its cursor, a page of the tasks in one state, and the queue's statistics. Each state
+//! (ready, delayed, leased, blocked, dead) has an *index*, an ordered table with one row per task.
 
 use std::ops::Range;
 
@@ -23,7 +24,7 @@ pub(in crate::machine) struct TaskReader<'a> {
     pub(in crate::machine) now: Moment,
 }
 
-/// Some tasks of a queue.
+/// The tasks that a listing or a bulk operation applies to.
 #[derive(Clone, Copy)]
 pub(crate) struct Selection {
     pub(in crate::machine) list: TaskList,
@@ -144,7 +145,7 @@ impl TaskReader<'_> {
         Ok(Some((state, body, frame)))
     }
 
-    /// Returns the position of a task without a state.
+    /// Returns the position of a task that has no state row, because it has no group and was never leased.
     fn first_position(&self, offset: u64, body: &Body) -> Result<Position> {
         let (time, sequence) = match &body.long {
             Some(long) => long.first_position,
@@ -154,7 +155,7 @@ impl TaskReader<'_> {
         Ok(if is_delayed { Position::Delayed { time, sequence } } else { Position::Ready { time, sequence } })
     }
 
-    /// Nothing points to the index row of a task that was added without a lease key, so this may read both indexes to their end.
+    /// A task that was added before the store had a lease key does not store its position, so this may read both indexes to their end.
     fn search_indexes(&self, offset: u64) -> Result<(u64, u64)> {
         for table in [Table::Delayed, Table::Ready] {
             let mut found = None;

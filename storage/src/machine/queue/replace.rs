@@ -1,4 +1,5 @@
-//! Replaces a waiting task with a newer one.
+//! Debouncing in a work queue: a new task replaces the last one of its group, if that one has never been leased and has the same *identity*
+//! (a digest of the task's name and user).
 
 use super::groups::Replaceable;
 use super::rows::{End, GroupId, Position, TaskState, state_key};

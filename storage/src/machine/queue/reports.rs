@@ -1,4 +1,5 @@
-//! The marks on dead letters that have yet to be reported to another channel.
+//! Tracks the dead letters that a work queue has yet to report to another channel. Each has a *mark*, which is a row in
+//! `Table::Unreported`. A queue's *label* is its `report_as` option.
 //!
 //! A mark lasts until the report is confirmed, or until its task is no longer a dead letter.
 
@@ -34,7 +35,8 @@ impl Queue {
         update.map.remove(&key)
     }
 
-    /// A task that was leased again since it was listed has become a dead letter again, and keeps its new mark.
+    /// Removes the marks of reported tasks, each given with its number of leases. If that number has changed, the task has become a dead
+    /// letter again since it was listed, and keeps its new mark.
     pub(in crate::machine) fn on_reported(&mut self, update: &mut Update, reported: &[(Cursor, u64)]) -> Result<()> {
         for &(task, leases) in reported {
             let state = rows::get::<TaskState>(update.map, &state_key(update.channel, task.offset))?;

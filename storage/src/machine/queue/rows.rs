@@ -1,4 +1,6 @@
-//! The rows of a task, and the counts that mirror the indexes.
+//! How a work queue stores a task, and moves it between states. A task has an immutable `Body`, and a row in the *index* (ordered table) of
+//! its `Position`. Once it is leased, or if it has a group, it also has a `TaskState`. To *link* or *unlink* a task is to add or remove its
+//! index row, and to update the queue's counts.
 
 use std::ops::Range;
 
@@ -14,15 +16,15 @@ use crate::machine::rows;
 use crate::machine::update::Update;
 use crate::protocol::{Blob, ChannelKey, DeadReason, TaskResult};
 
-/// What a task is charged in addition to its frame.
+/// The bytes that a task counts against the storage limits, in addition to its frame.
 pub(super) const TASK_CHARGE: u64 = 128;
 
-/// The store joins the removed rows that a scan passes into one range. Some indexes are rarely scanned, so the first rows of an index
-/// are scanned whenever one of this many tasks leaves it. Otherwise the next real scan could have to pass millions.
+/// Removed rows leave tombstones, which the store merges into one range when a scan passes them. Some indexes are rarely scanned, so the
+/// head of an index is scanned whenever one of this many tasks leaves it. Otherwise a later scan could have to pass millions.
 const TASKS_PER_HEAD_SCAN: u64 = 512;
 const HEAD_SCAN_ROWS: usize = 256;
 
-/// In place of the size, which is always smaller: the record continues with a [`LongBody`].
+/// A marker in place of `Body::size`, which is always smaller. It says that the record continues with a [`LongBody`].
 const LONG_FORM: u32 = u32::MAX;
 
 #[derive(Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! Adding tasks, and making delayed ones ready.
+//! Adds tasks to a work queue within its limits, and makes delayed tasks ready when they are due.
 
 use super::groups::{Joining, group_charge};
 use super::rows::{Body, GroupId, LongBody, Position, TASK_CHARGE, TaskState, state_key};
@@ -12,7 +12,7 @@ use crate::machine::update::Update;
 use crate::protocol::{Append, Cursor, GroupRun, Message, Refusal, TaskTerms, Written};
 
 impl Queue {
-    /// Returns what these tasks would add to the queue's charge, or why it cannot take them.
+    /// Returns how many bytes these tasks would count against the storage limits, or why the queue cannot take them.
     pub(in crate::machine) fn admit(
         &self,
         update: &Update,
@@ -73,7 +73,7 @@ impl Queue {
                     self.join_group(update, group, task)?
                 }
             };
-            // The lease key shows that every replica can read the long form.
+            // `serials` is set once the store has a lease key, which shows that every replica can read a `LongBody`.
             let long = (update.serials.is_some() || group.is_some())
                 .then(|| LongBody { first_position: (due, self.sequence), group: name.map(str::to_owned) });
             Body { size: *size, time: append.time, long }.put(update, self.last, &frame.0)?;
@@ -89,7 +89,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Ends a task's delay or backoff. A blocked task still waits for its turn.
+    /// Ends a task's delay or backoff. A blocked task still waits for the earlier tasks of its group.
     pub(in crate::machine) fn run_now(&mut self, update: &mut Update, task: Cursor) -> Result<Outcome> {
         let Some(state) = self.find_state(update, task)? else { return Ok(Err(Refusal::NoTask)) };
         let position = match state.position {

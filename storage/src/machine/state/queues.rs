@@ -1,4 +1,7 @@
-//! The machine's commands and queries for work queues.
+//! The state machine's commands and queries for work queues: leasing, acknowledging, listing tasks, and statistics.
+//!
+//! A restore or a recovery changes the prefix of all cursors. Queries translate a client's cursor to the current prefix (`renew`), and
+//! results show each task under its `original` cursor.
 
 use super::Machine;
 use crate::machine::clock::Moment;
@@ -12,7 +15,7 @@ use crate::protocol::{
     TaskResult,
 };
 
-/// What a lease on a queue could get.
+/// What the leader needs to know about a queue to decide whether to propose a lease.
 #[derive(Clone, Copy)]
 pub(crate) struct Backlog {
     pub(crate) ready: u64,
@@ -40,12 +43,12 @@ impl Machine {
             Content::Queue(queue) => queue.lease(update, limit, lease_ms, worker),
             _ => Ok(Vec::new()),
         })?;
-        self.show_originals(map, channel, tasks.iter_mut().map(|task| &mut task.lease.task))?;
+        self.use_original_cursors(map, channel, tasks.iter_mut().map(|task| &mut task.lease.task))?;
         Ok(tasks)
     }
 
     /// Gives the tasks of a result the cursors that they were added with.
-    fn show_originals<'a>(
+    fn use_original_cursors<'a>(
         &self,
         map: &dyn Map,
         channel: ChannelKey,
@@ -117,13 +120,13 @@ impl Machine {
     ) -> Result<QueueActivity> {
         let (header, time) = (self.headers.get(map, channel)?, time.max(self.now.time));
         let QueueControls { throttle, totals } = header.queue_controls();
-        // A queue that is at its concurrency does count, because its workers may hang.
+        // A queue at its concurrency limit does count as stalled, because its workers may hang.
         let is_held_back = throttle.is_paused() || throttle.next_lease(time).is_some();
         let waited_ms = stats.oldest_ready_ms.filter(|_| !is_held_back).unwrap_or(0);
         let progressed_at = header.queue_tracking().progressed_at;
         let since = throttle.next_lease(progressed_at).unwrap_or(progressed_at);
         let stalled_ms = Some(waited_ms.min(time.saturating_sub(since)));
-        // An operator has dealt with a queue that is paused, and nothing can succeed in one that has only dead letters.
+        // A paused queue does not count as failing, because an operator has dealt with it. Nor does one with only dead letters.
         let is_working = !throttle.is_paused() && stats.counts.ready + stats.counts.delayed + stats.counts.leased > 0;
         let failing_ms = Some(if is_working { header.queue_tracking().failures.duration_ms(time) } else { 0 });
         Ok(QueueActivity { is_paused: throttle.is_paused(), waiting_workers, totals, stalled_ms, failing_ms })
@@ -142,7 +145,7 @@ impl Machine {
         let after = after.filter(|after| *after == self.now.cursor(channel, after.offset));
         let (mut letters, more) =
             queue::list_dead(map, channel, &queue, self.now, after.map_or(0, |after| after.offset), limit)?;
-        self.show_originals(map, channel, letters.iter_mut().map(|letter| &mut letter.cursor))?;
+        self.use_original_cursors(map, channel, letters.iter_mut().map(|letter| &mut letter.cursor))?;
         Ok((letters, more))
     }
 
@@ -172,14 +175,14 @@ impl Machine {
             _ => Ok(position),
         };
         let (mut tasks, next) = reader.list(selection, convert(after, earlier_logs::renew)?, limit)?;
-        self.show_originals(map, channel, tasks.iter_mut().map(|task| &mut task.cursor))?;
+        self.use_original_cursors(map, channel, tasks.iter_mut().map(|task| &mut task.cursor))?;
         Ok((tasks, convert(next, earlier_logs::original)?))
     }
 
     pub(crate) fn task(&self, map: &dyn Map, channel: ChannelKey, task: Cursor, time: u64) -> Result<Option<TaskInfo>> {
         let task = earlier_logs::renew(map, channel, self.now, task)?;
         let mut found = self.tasks(map, channel, time)?.map_or(Ok(None), |tasks| tasks.get(task))?;
-        self.show_originals(map, channel, found.iter_mut().map(|task| &mut task.cursor))?;
+        self.use_original_cursors(map, channel, found.iter_mut().map(|task| &mut task.cursor))?;
         Ok(found)
     }
 
@@ -194,7 +197,7 @@ impl Machine {
         let task = earlier_logs::renew(map, channel, self.now, task)?;
         let Some(tasks) = self.tasks(map, channel, time)? else { return Ok(None) };
         let mut found = tasks.get(task)?.map_or_else(|| tasks.get_record(task), |task| Ok(Some(task)))?;
-        self.show_originals(map, channel, found.iter_mut().map(|task| &mut task.cursor))?;
+        self.use_original_cursors(map, channel, found.iter_mut().map(|task| &mut task.cursor))?;
         Ok(found)
     }
 

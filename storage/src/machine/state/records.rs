@@ -1,6 +1,7 @@
-//! Appends a feed's records in the same step as their messages.
+//! Copies newly published messages into durable feeds, atomically with their append. A *feed* is a channel that collects the messages of
+//! several *source* histories, and a *record* is the feed's copy of one message.
 //!
-//! A feed that cannot take them now gets them later from its owner, like those of any other append.
+//! If a feed has a backlog or no room, the messages are marked as waiting instead, and the shard that owns the feed copies them later.
 
 use super::{Machine, Writer};
 use crate::machine::entry::Effect;
@@ -26,7 +27,8 @@ fn with_cursors(records: &[Record], before: Cursor) -> Messages {
     records.iter().zip(before.offset + 1..).map(complete).collect()
 }
 
-/// Whether new records would overtake messages that wait. The room in a queue belongs to the waiting messages of all its sources.
+/// Whether new records would overtake messages that the feed has yet to copy. If the feed is a queue, the waiting messages of all its
+/// sources have priority for its free space.
 fn has_backlog(map: &dyn Map, target: &Target, source: ChannelKey) -> Result<bool> {
     if feeds::lag(map, target.feed)? == 0 {
         return Ok(false);

@@ -1,4 +1,4 @@
-//! The machine's checks and queries for schedules.
+//! The state machine's checks and queries for schedules (recurring tasks). An *offer* is a node's request to add a schedule's due run.
 
 use super::Machine;
 use crate::machine::header::Content;

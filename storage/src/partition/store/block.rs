@@ -1,8 +1,9 @@
-//! A sorted list of spans, as it is stored. Data, index and root blocks all have this format.
+//! A *block*, the unit in which the store's table files are read. Data, index and root blocks are all sorted lists of *spans*. A span is a
+//! range of keys with an optional value: a row, a removed range, or a reference to a child block. A *point* is a span of one key.
 //!
-//! A span is the lengths of its key and its end, whether it has a value, its key, a zero, its value and its end. A point has an
-//! end of length 0, since its key and the zero are its end. The spans are followed by their offsets and their number, each a
-//! little-endian `u32`.
+//! A span is encoded as the lengths of its key and its end, whether it has a value, its key, a zero, its value and its end. A point has an
+//! end of length 0, since its key and the zero are its end. The spans are followed by their offsets and their number, each a little-endian
+//! `u32`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Changes to the rows that are only in memory.
+//! The memtable of the LSM store: the rows that were written and the key ranges that were removed since the last checkpoint. It is the
+//! newest *layer*, and hides the rows of the older layers *below* it.
 
 use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound::{Excluded, Unbounded};

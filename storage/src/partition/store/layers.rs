@@ -1,4 +1,5 @@
-//! Reads several layers as one.
+//! The merging iterator of the LSM store. A *layer* is the changes in memory, a sorted run on disk, or the file of wrs 0.4. Each yields
+//! *spans* (rows and removed key ranges), and a span hides whatever older layers have in its range.
 
 use super::changes::{Changes, RemovedCursor, WrittenCursor};
 use super::legacy::LegacyCursor;

@@ -1,4 +1,4 @@
-//! The `redb` file of version 0.4 and earlier, as the lowest layer. It is never written.
+//! Reads the `redb` database of wrs 0.4 and earlier as the oldest layer of the LSM store, until it has been migrated. It is never written.
 //!
 //! redb has to repair a file that a crash has left open. Its writes go to memory, so the repair needs no disk space and cannot be
 //! interrupted halfway.
@@ -181,10 +181,10 @@ impl LegacyCursor<'_> {
     }
 }
 
-/// What redb believes to have written.
+/// The writes of redb, which are kept in memory only.
 struct Written {
     size: u64,
-    /// How much of the file it has not cut off.
+    /// The length of the real file's prefix that redb has not truncated.
     file_size: u64,
     pages: BTreeMap<u64, Vec<u8>>,
 }

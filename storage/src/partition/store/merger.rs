@@ -1,7 +1,8 @@
-//! Schedules the background work that keeps the runs few and returns the space of removed rows.
+//! Schedules the compaction of the LSM store. A *merge* combines sorted runs. A *survey* samples the tables for *garbage* (removed,
+//! replaced or expired rows), and a *rewrite* drops it from one table. A *migration* converts the file of wrs 0.4.
 //!
-//! One task runs at a time, beside any checkpoint. Tasks are short, and all unfinished work takes turns. So the merge of the
-//! largest runs delays neither that of the newest ones, nor the space of a deleted channel.
+//! Each job is split into short tasks. One task runs at a time, beside any checkpoint, and the jobs are served round-robin. So a merge of
+//! the largest runs delays neither a merge of the newest ones, nor reclaiming the space of a deleted channel.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use crate::partition::space;
 const PLAN_INTERVAL_MS: u64 = 500;
 /// How long the work pauses after an error that may pass.
 const RETRY_MS: u64 = 5_000;
-/// Rows also expire without any write, so a survey is repeated after this time, plus a millisecond for so many bytes.
+/// Rows also expire without any write, so a survey is repeated after this time, plus 1 ms per `SURVEY_BYTES_PER_MS` of the store.
 const SURVEY_INTERVAL_MS: u64 = 60_000;
 const SURVEY_BYTES_PER_MS: u64 = 16 << 10;
 
@@ -51,7 +52,7 @@ pub(super) struct Merger {
     /// When to look for a task, unless a task or a checkpoint ends before.
     plan_at: u64,
     retry_at: u64,
-    /// The next to take its turn comes first.
+    /// In round-robin order, with the next job first.
     jobs: VecDeque<Job>,
     /// The tables to rewrite, the most rewarding last.
     rewrites: Vec<Garbage>,
@@ -60,7 +61,7 @@ pub(super) struct Merger {
     /// When the last survey started, and the log time that it saw.
     surveyed_at: u64,
     surveyed_time: u64,
-    /// What the state machine charges for its rows.
+    /// The bytes of live rows, as the state machine counts them.
     stored_bytes: u64,
     reservation: Reservation,
     progress: Arc<Progress>,

@@ -1,4 +1,4 @@
-//! The disk space for the migration from the file of version 0.4.
+//! Checks and reserves the disk space for upgrading the store: copying its rows from the `redb` file of wrs 0.4 into tables.
 //!
 //! The old file frees no space before all of it is copied, and version 0.4 cannot read the directory once the copy has begun. The
 //! room is therefore checked before a node starts. While the migration runs, appends stop before they would take that room.
@@ -20,7 +20,7 @@ use crate::partition::disk::{Directory, Disk};
 /// How long the space of the deleted file may take to show as free.
 const RELEASE_MS: u64 = 5_000;
 
-/// The most disk space that rows with this charge take in tables. Very small rows take more than they are charged.
+/// The most disk space that rows take in tables, if the state machine counts them as `stored_bytes`. Very small rows take more than that.
 fn copy_bytes(stored_bytes: u64) -> u64 {
     stored_bytes + stored_bytes / 8
 }

@@ -1,4 +1,5 @@
-//! The names of the store's files. The parent module of the store lists them.
+//! The names of the store's files, which `partition/mod.rs` lists. A *table* is an immutable file of rows, and the *manifest* lists the
+//! current tables. The *legacy* file is the store of wrs 0.4 and earlier.
 
 use std::fmt;
 use std::sync::Arc;
@@ -47,7 +48,7 @@ pub(super) fn incoming_stores(names: &[String]) -> Vec<u64> {
     names.iter().filter_map(|name| name.strip_prefix(INCOMING_PREFIX)?.parse().ok()).collect()
 }
 
-/// The file that makes a directory have a store. An earlier version may have created a `store.redb` after the manifest.
+/// Returns the file from which the store is opened. A `store.redb` wins, because an earlier version may have created it after the manifest.
 pub(in crate::partition) fn root_file(names: &[String]) -> Option<&'static str> {
     [LEGACY_FILE, MANIFEST_FILE].into_iter().find(|root| names.iter().any(|name| name == root))
 }

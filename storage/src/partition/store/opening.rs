@@ -1,4 +1,5 @@
-//! Finds the store in a directory, and deletes the files that are not part of it.
+//! Opens or creates the LSM store in a directory, and deletes the table files that its manifest does not list. An *incoming* store is one
+//! that is still being filled, and the *legacy* file is the store of wrs 0.4 and earlier.
 
 use super::legacy::{FIRST_ROW, Legacy};
 use super::names::{self, ADOPTED_LEGACY_FILE, LEGACY_FILE, NEW_LEGACY_FILE, NEXT_MANIFEST_FILE, TableName};

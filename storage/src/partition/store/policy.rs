@@ -1,4 +1,5 @@
-//! Which runs are merged, and how much garbage a table may keep.
+//! The compaction policy of the LSM store: which sorted runs are merged, and how much *garbage* (removed, replaced or expired rows) a table
+//! file may keep before it is rewritten.
 //!
 //! Merges are *size-tiered*: runs of a similar size become one when there are enough of them. A row is therefore rewritten once for
 //! each factor of [`FAN_IN`] between a checkpoint and the store. Merging into levels would write it several times as often.

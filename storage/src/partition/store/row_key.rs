@@ -1,4 +1,4 @@
-//! The key of a row in memory.
+//! The key type of the store's in-memory rows, optimized for fast comparisons.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;

@@ -1,4 +1,5 @@
-//! The rows of the store, as the state machine, a backup and a copy see them.
+//! The two views of the LSM store's rows: `Rows` for the state machine, and `Snapshot` for a backup or a copy to another replica. Both read
+//! *spans*, each of which is a row or a removed range of keys (a tombstone).
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;

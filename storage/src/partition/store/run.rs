@@ -1,4 +1,5 @@
-//! A sorted run: tables whose ranges of keys do not overlap.
+//! A sorted run of the LSM store: table files whose ranges of keys do not overlap. Its cursor yields *spans*, which are rows or removed
+//! ranges.
 
 use std::sync::Arc;
 

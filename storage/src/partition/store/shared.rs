@@ -1,4 +1,5 @@
-//! What the partition's thread shares with the threads that write checkpoints and merges.
+//! The state of the LSM store that the storage thread shares with the threads that write checkpoints and merges. It holds the latest
+//! `Version` (the set of table files), and commits a new one by atomically replacing the *manifest*, the file that lists them.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +16,7 @@ use crate::partition::background::Cancellation;
 use crate::partition::context::Context;
 use crate::partition::disk::{Directory, File, classify};
 
-/// What makes a store the one that the directory has.
+/// The file from which a restart would open this store.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Root {
     /// Nothing yet. The store is being filled.
@@ -145,7 +146,7 @@ impl Shared {
         self.write_manifest(&incoming, &self.latest())?;
         self.directory.rename(&incoming, MANIFEST_FILE)?;
         self.directory.sync()?;
-        // It would take precedence over the manifest.
+        // A legacy file would take precedence over the manifest.
         if self.directory.list()?.iter().any(|name| name == LEGACY_FILE) {
             self.directory.remove(LEGACY_FILE)?;
             self.directory.sync()?;

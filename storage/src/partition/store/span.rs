@@ -1,4 +1,4 @@
-//! The unit of every layer of the store.
+//! `Span`, the entry type of the LSM store. Each layer, whether in memory or on disk, is a sorted list of spans.
 
 use crate::machine::KeyBytes;
 

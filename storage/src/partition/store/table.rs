@@ -1,4 +1,4 @@
-//! An immutable file of sorted spans.
+//! Reads a *table* (an SSTable) of the LSM store: an immutable file of sorted *spans*, each of which is a row or a removed range of keys.
 //!
 //! Its blocks form a tree of three levels. The *root* stays in memory, and has a span for each group of data blocks. That names
 //! the group's Bloom filter and its *index*, which has a span for each data block. A block's checksum is stored in its parent,
@@ -71,7 +71,7 @@ pub(super) struct Table {
     end: KeyBytes,
 }
 
-/// The first key of a data block, which stands for all of the block.
+/// One data block in an estimate of a table's garbage. Its first key stands for the whole block.
 pub(super) struct Sample {
     /// How many of the sampled offsets are in the block.
     pub(super) weight: u64,

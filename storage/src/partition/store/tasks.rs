@@ -1,4 +1,7 @@
-//! The background work that writes tables. Each task ends with one commit, so a crash loses only the table in progress.
+//! The background tasks of the LSM store: writing the changes in memory as a sorted run, merging runs, surveying and rewriting tables with
+//! garbage, and migrating the file of wrs 0.4. They copy *spans*, which are rows or removed key ranges.
+//!
+//! Each task that writes ends with one commit of the manifest, so a crash loses only the work in progress.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,5 @@
-//! The durable contents of the store at one moment, and the manifest that records them.
+//! A `Version` is the set of files that make up the LSM store at one moment: sorted *runs* of immutable *tables*, and possibly the *legacy*
+//! file of wrs 0.4. The *manifest* is the file that records the current version.
 //!
 //! The manifest is a format byte, a [`Manifest`] in postcard, and the CRC-32 of both (little-endian).
 
@@ -121,7 +122,7 @@ impl Version {
         runs.chain(self.legacy.iter().map(|legacy| Cursor::Legacy(Box::new(legacy.cursor()))))
     }
 
-    /// Filters know only rows, so this looks for a row first. Removed ranges matter only if there is one.
+    /// Bloom filters cover rows but not removed ranges, so this looks for a row first. Removed ranges matter only if there is one.
     pub(super) fn get(&self, key: &[u8], cache: &Cache) -> Result<Option<Vec<u8>>, StoreError> {
         let (newer, value) = self.newest_row(key, cache)?;
         Ok(if value.is_some() && is_removed(newer, key, cache)? { None } else { value })

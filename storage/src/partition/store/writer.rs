@@ -1,4 +1,5 @@
-//! Writes a table from start to end.
+//! Writes a *table* of the LSM store: an immutable file of sorted *spans* (rows and removed key ranges). Spans fill data blocks, each
+//! *group* of blocks gets a Bloom filter and an index, and a root block at the end lists the groups.
 
 use std::sync::Arc;
 
@@ -119,7 +120,7 @@ impl<'a> TableWriter<'a> {
         if self.index.is_empty() {
             return Ok(());
         }
-        // A zero keeps the filter of a group without rows from having the offset of its index, which identifies it in the cache.
+        // A group without rows gets a filter of one byte. An empty filter would share its offset, the cache key, with the index.
         let start = self.buffer.len();
         self.buffer.extend_from_slice(&if self.hashes.is_empty() { vec![0] } else { filter::build(&self.hashes) });
         self.hashes.clear();

@@ -1,6 +1,8 @@
-//! Seeds the schedules' own rows from those in the queues. A schedule may have been moved, so this visits every channel, in steps.
+//! Migrates the state of schedules (recurring tasks) from rows in each queue (storage format 4) to rows keyed by the schedule's name
+//! (format 5). A schedule may have moved between queues, so the import visits every channel, a bounded number per log entry.
 //!
-//! It starts with the first offer in format 5. A backup of 0.10 or earlier lacks its progress, so it is repeated after such a restore.
+//! The import starts when a run is first offered in format 5. A backup of wrs 0.10 or earlier lacks the import's progress, so the import is
+//! repeated after restoring one.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +15,7 @@ use crate::machine::update::step_rows;
 use crate::machine::{inventory, rows};
 use crate::protocol::ChannelKey;
 
-/// What a channel takes from a step's budget. It costs two scans, each of which may load a block from every run.
+/// How many rows of a step's budget one channel uses. It costs two scans, each of which may load a block from every run of the store.
 const CHANNEL_ROWS: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

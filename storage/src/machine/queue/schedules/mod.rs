@@ -1,6 +1,8 @@
-//! The records by which each run of a schedule is added at most once. All times are in milliseconds since 1970.
+//! Ensures that each *run* of a schedule (a recurring task) is added to its queue at most once. A node *offers* the latest due run, and the
+//! stored row decides whether it is new. A *definition* is a digest of the schedule's expression and time zone. All times are in
+//! milliseconds since 1970.
 //!
-//! In format 4, only the queue has a row for the schedule. From format 5 on, that is a copy of a part of the row in `named`.
+//! In storage format 4, a schedule has only a `ScheduleRow` in its queue. From format 5 on, that row is a partial copy of its `NamedRow`.
 
 mod import;
 mod named;

@@ -1,4 +1,8 @@
-//! From format 5 on, a schedule's state is stored by its name. It thus survives a move to another queue, and the deletion of its queue.
+//! The state of a schedule (a recurring task), by which each due *run* that a node *offers* is added to the queue at most once. From
+//! storage format 5 on, the state is stored under the schedule's name, so it survives a move to another queue and the deletion of its
+//! queue.
+//!
+//! A *definition* is a digest of the schedule's expression and time zone. `group` is the task group of its runs, which names the schedule.
 
 use serde::{Deserialize, Serialize};
 
