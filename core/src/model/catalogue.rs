@@ -1,4 +1,4 @@
-//! The replicated set of channels.
+//! The *catalogue*: the cluster's replicated set of channels, with their settings, webhooks and scoped tokens.
 //!
 //! Every node applies the same [`Command`]s in the same order. Applying one uses no configuration, clock or randomness,
 //! so all catalogues are equal, apart from the local timestamp in each entry. The catalogue knows nothing about
@@ -205,9 +205,9 @@ pub(crate) struct Entry {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Catalogue {
     channels: SharedMap<ChannelId, Entry>,
-    /// For `channels`. A publish looks its channel up a dozen times.
+    /// Caches where an id's entry is in `channels`. A publish looks its channel up a dozen times.
     hints: Hints,
-    /// For `channels` too, but by name. With many channels each lookup misses the CPU's cache, and this spares the one in `names`.
+    /// The same cache by name. With many channels each lookup misses the CPU's cache, and this saves the lookup in `names`.
     name_hints: Hints,
     hooks: Hooks,
     scoped_tokens: ScopedTokens,
@@ -350,7 +350,7 @@ impl Catalogue {
     }
 
     fn change_hook(&mut self, now: Time, channel: ChannelId, id: HookId, change: &HookChange) -> Outcome {
-        // This may be the last enabled webhook, and the channel's countdown starts when that ends.
+        // This may be the last enabled webhook, and the channel's idle timeout starts when that ends.
         if self.is_kept_by_webhooks(channel)
             && let Some(entry) = self.channels.get(&channel).cloned()
         {
@@ -359,7 +359,7 @@ impl Catalogue {
         self.hooks.apply(channel, id, change).map_or_else(outcome_of, |()| Outcome::Hooked)
     }
 
-    /// Whether a channel's webhooks stop its countdown. A relay needs the entry of a shared channel for disabled ones too.
+    /// Whether a channel's webhooks suspend its idle timeout. A relay needs the entry of a shared channel for disabled ones too.
     pub(crate) fn is_kept_by_webhooks(&self, id: ChannelId) -> bool {
         !self.hooks.is_empty()
             && self.is(id, |channel| {
@@ -495,7 +495,7 @@ impl Catalogue {
         self.names.count(namespace)
     }
 
-    /// Returns how many of them have this creator.
+    /// Returns how many channels in a namespace have this creator.
     pub(crate) fn created_by(&self, namespace: &str, creator: NonZeroU64) -> u64 {
         self.names.created_by(namespace, creator)
     }

@@ -1,4 +1,5 @@
-//! A channel's record in the catalogue.
+//! A channel's record in the catalogue: its name, token and settings. A *durable* channel is stored on disk. A *shared* one is stored in
+//! the *engine* (Redis), which several relays use. *First use* is the creation of a channel by a publish or subscribe to its name.
 
 use std::num::NonZeroU64;
 use std::ops::{Deref, DerefMut};
@@ -17,7 +18,7 @@ use crate::base::random::Random;
 pub(crate) const TTL_NEVER: u64 = u64::MAX;
 /// The longest `keep` of a work queue, in milliseconds.
 pub(crate) const KEEP_MS_MAX: u32 = 30 * 86_400_000;
-/// In place of a token's hash. No token has this hash.
+/// The token hash of a channel without a token. No token has this hash.
 const NO_TOKEN: [u8; 32] = [0; 32];
 /// The smallest `sendBuffer` in bytes.
 pub(crate) const SEND_BUFFER_MIN: usize = 4 << 10;
@@ -306,7 +307,7 @@ impl Channel {
         self.timeout_ms
     }
 
-    /// Whether an enabled webhook keeps the channel from expiring. Nothing may keep an abandoned stream, and no later publish can
+    /// Whether an enabled webhook keeps the channel from expiring. An abandoned stream must always expire, and no later publish can
     /// create a channel without a name again.
     pub(crate) fn can_be_kept_by_webhooks(&self) -> bool {
         self.name.is_some() && self.pattern == Pattern::PubSub && !self.closable

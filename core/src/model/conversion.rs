@@ -1,4 +1,5 @@
-//! Which channels become durable with their namespace, and what settings they then have.
+//! Converts existing in-memory channels when their namespace becomes durable: which ones qualify, and what settings they then have. *First
+//! use* is the creation of a channel by a publish or subscribe to its name, with the namespace's settings.
 
 use super::channel::{Channel, Properties, Retention};
 use super::pattern::Pattern;

@@ -1,4 +1,5 @@
-//! What all relays must know about a shared channel: its settings if it is a feed, and its webhooks.
+//! A *definition*: what all relays must know about a channel that they share through the *engine* (Redis). It has the channel's webhooks,
+//! and its settings if it is a feed. The engine stores the definitions, and each relay applies them to its own catalogue.
 
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ pub(crate) type Definitions = SharedMap<ChannelName, Arc<Definition>>;
 pub(crate) struct Definition {
     /// The engine's time of the last change in milliseconds. Every change increases it.
     pub(crate) revision: u64,
-    /// A relay uses the id unless one of its own channels has it.
+    /// The feed's preferred id and its settings. A relay uses the id unless one of its own channels has it.
     pub(crate) feed: Option<(ChannelId, Channel)>,
     pub(crate) hooks: BoxedMap<HookId, Hook>,
 }
@@ -38,7 +39,7 @@ pub(crate) enum Edit {
     DeleteFeed,
     /// Deletes the webhooks of a channel that is not a feed.
     DeleteHooks,
-    /// With the key of the feed whose webhook it is.
+    /// Changes a webhook. The key is present if the channel is a feed.
     Hook(Option<FeedKey>, HookId, HookChange),
 }
 

@@ -1,4 +1,5 @@
-//! Finds the durable channels that wildcards can match. The partition knows them only by their storage keys.
+//! An index from storage keys to the durable channels that wildcard subscriptions can match. The disk store reports new messages only by a
+//! channel's storage key.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use crate::base::shared_map::SharedMap;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DurableNames {
     by_key: SharedMap<u64, ChannelId>,
-    /// How many of them each namespace has.
+    /// How many of these channels each namespace has.
     counts: SharedMap<Arc<str>, u64>,
 }
 

@@ -1,6 +1,6 @@
-//! How full a primary of the engine is.
+//! The memory usage of a Redis or Valkey primary that stores shared channels, and the thresholds at which the relay reacts to it.
 
-/// The `used_memory` and `maxmemory` of a primary, in bytes. The link reads them every second.
+/// The `used_memory` and `maxmemory` of a primary, in bytes. The node reads them every second.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct EngineMemory {
     used: u64,
@@ -31,7 +31,7 @@ impl EngineMemory {
         self.is_above(3, 4)
     }
 
-    /// Whether the last eighth is in use. Publishers need that more than a feed that is behind does.
+    /// Whether the last eighth is in use. Publishers then take priority over the backlog of a feed.
     pub(crate) fn is_nearly_full(self) -> bool {
         self.is_above(7, 8)
     }

@@ -1,4 +1,5 @@
-//! A feed's settings.
+//! The settings of a *feed*: a channel that collects events from all channels that match its patterns, its *sources*. Each event becomes a
+//! *record* in the feed: a copy of a message, or a change of who subscribes (occupancy and presence).
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Finds the feeds of a source.
+//! The catalogue's index of *feeds*: channels that collect the events of other channels, their *sources*. It finds the feeds whose patterns
+//! match a channel's name.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ impl Feeds {
         self.0.is_none()
     }
 
-    /// Returns false if a new channel is a feed that exceeds the limit. Shared feeds have their own.
+    /// Returns false if a new channel is a feed that exceeds the limit. Shared and local feeds are counted separately.
     pub(crate) fn has_room_for(&self, channel: &Channel) -> bool {
         channel.feed.is_none()
             || self.all().iter().filter(|(id, _)| self.is_shared(*id) == channel.shared).count() < FEEDS_MAX

@@ -1,4 +1,4 @@
-//! The generations of a shared history, and the translation of cursors between them.
+//! Translates cursors across Redis failovers. A *generation* is the part of a shared channel's history between two failovers.
 //!
 //! A failover can lose the newest messages, so the history continues under a new log id (`redis/lua/header.lua`). Offsets continue too:
 //! up to the end of an earlier generation, an offset names the same message in all later ones.

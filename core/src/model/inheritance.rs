@@ -1,7 +1,7 @@
 //! How existing channels relate to the settings of their namespace, which may have been edited since their creation.
 //!
-//! A channel that first use has created is meant to equal a new one. A channel from `PUT` may have features of its own, so only the
-//! settings that the namespace mentions apply to it.
+//! A channel created by *first use* (a publish or subscribe to its name) is meant to equal a new one. A channel from `PUT` may have
+//! features of its own, so only the settings that the namespace mentions apply to it.
 
 use super::channel::{Channel, Properties};
 use super::pattern::Pattern;
@@ -19,7 +19,7 @@ pub(crate) struct Difference {
 /// Compares any number of channels with one namespace.
 pub(crate) struct Comparison {
     namespace: PartialSettings,
-    /// What first use creates now.
+    /// The channel that first use would create now.
     on_use: Option<Channel>,
     send_buffer_max: usize,
 }

@@ -1,4 +1,7 @@
-//! The nodes that hold a lease in the engine, as this node has last read them.
+//! Which relays are alive, as this node has last read it from the *engine* (Redis). Each node renews a *lease* there, and is *evicted* if
+//! that expires. The list decides which node runs each shared feed and webhook.
+//!
+//! A *recheck* asks the backend again for subscribers' rights. An evicted node may have missed one, so it rechecks all subscriptions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +24,7 @@ pub(crate) struct Reading {
     pub(crate) stopped: Vec<NodeSession>,
     pub(crate) without_webhooks: Vec<NodeSession>,
     pub(crate) was_evicted: bool,
-    /// False for one lease after an outage or a reset of the engine.
+    /// Whether a node that is missing from `live` counts as evicted. False for one `LEASE` after an outage or a reset of the engine.
     pub(crate) counts_absence: bool,
 }
 
@@ -44,7 +47,7 @@ pub(crate) struct Leases {
     is_refused: bool,
     /// Whether the renewals fail, and another primary has been usable ever since the lease was last held.
     is_extended: bool,
-    /// Whether this node lets its lease run out, because one of its shards has stalled.
+    /// Whether this node lets its lease run out, because one of its shards has stopped responding.
     has_stalled_shard: bool,
     counts_absence: bool,
 }
@@ -55,7 +58,7 @@ fn choose_owner<'a>(name: &str, nodes: impl Iterator<Item = &'a NodeSession>) ->
 }
 
 impl Leases {
-    /// While absence does not count, the known nodes stay, because the engine may have lost their leases.
+    /// Returns the state after a renewal. Without `counts_absence`, the known nodes stay, because the engine may have lost their leases.
     pub(crate) fn next(&self, reading: Reading) -> Leases {
         let Reading {
             own,
@@ -164,7 +167,8 @@ impl Leases {
     }
 
     /// Whether this node continues the feeds and webhooks that it owns. While only the primary with the leases fails, no other node can
-    /// take them over, so it needs no lease. If the others can reach that primary after all, marks and claims limit the harm to duplicates.
+    /// take them over, so it needs no lease. If the others can reach that primary after all, the ownership checks in Redis limit the harm
+    /// to duplicates.
     pub(crate) fn may_work(&self, now: Time) -> bool {
         self.is_held(now) || self.is_extended
     }
@@ -185,7 +189,7 @@ impl Leases {
         choose_owner(name, self.nodes.iter())
     }
 
-    /// The node that delivers the webhooks of a name. If none can, it is the one that logs that.
+    /// The node that delivers the webhooks of a name. If all lack `WRS_HOOKS`, it is the node that logs a warning.
     pub(crate) fn webhook_owner(&self, name: &str) -> Option<NodeSession> {
         let delivering = self.nodes.iter().filter(|node| self.without_webhooks.binary_search(node).is_err());
         choose_owner(name, delivering).or_else(|| self.owner(name))

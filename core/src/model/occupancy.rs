@@ -1,4 +1,5 @@
-//! The occupancy of a feed's sources.
+//! A feed's *occupancy*: which of the channels that it collects (its *sources*) have subscribers, and which users those are. It is listed
+//! as sorted *rows*: one for each occupied source, and one for each user on it.
 
 use std::sync::Arc;
 

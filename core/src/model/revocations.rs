@@ -1,4 +1,4 @@
-//! The users whose JWTs are revoked, in the catalogue and in the engine.
+//! The users whose JWTs are revoked. A cluster keeps them in its catalogue, and relays share them through the *engine* (Redis).
 //!
 //! All times are Unix seconds. Expired entries are removed when others are added, using the time in the command, so that every
 //! node keeps the same entries.
@@ -30,7 +30,7 @@ pub(crate) struct Revocation {
     pub(crate) expires: u64,
 }
 
-/// A user's latest revocation in the engine (`WRS_ENGINE`). A lift is one whose `not_before` is 0.
+/// A user's latest revocation in the engine (`WRS_ENGINE`). A `not_before` of 0 means that it was lifted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SharedRevocation {
     /// The engine's time of the change, in Unix milliseconds.
@@ -61,7 +61,7 @@ impl EngineRevocations {
         Some(self.entries()?.get(user)?.revocation.not_before)
     }
 
-    /// Like [`Revocations::range`], without the lifts.
+    /// Like [`Revocations::range`], without the revocations that were lifted.
     pub(crate) fn range(&self, after: Option<&str>) -> impl Iterator<Item = (&Arc<str>, Revocation)> + use<'_> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let entries = self.entries().map(|entries| entries.iter_from::<str>(from)).into_iter().flatten();

@@ -1,4 +1,5 @@
-//! Row sets: the members of a shared channel, or the subscribers of a shared feed's sources, as the engine stores them.
+//! How relays share presence and occupancy through Redis. A *row set* is a sorted set of *rows*, which list the members of a presence
+//! channel, or who subscribes to the source channels of a feed.
 //!
 //! This is a stored format. A row's *id* is its key, a zero byte, and the client that holds it: node session, shard and serial number,
 //! big-endian. The id is followed by a zero byte, the node's generation in four bytes, and the value. Keys contain no zero byte, so rows

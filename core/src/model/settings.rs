@@ -270,7 +270,8 @@ impl PartialSettings {
     ) -> Result<(Self, Channel), String> {
         let given = Self::parse(names, texts, Context { allows_bare_timeout: true, ..context })?;
         let channel = given.complete(namespace)?;
-        // The original service has no channels with stored messages, which a misread timeout would delete.
+        // A timeout without a unit is accepted for compatibility with the original service. That had no stored messages, which a misread
+        // timeout would delete, so a channel with a history is parsed again without that exception.
         if channel.history.is_some() && given.timeout_ms.is_some() {
             Self::parse(names, texts, context)?;
         }

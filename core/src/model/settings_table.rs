@@ -1,4 +1,4 @@
-//! What the table of a channel's settings generates. The table itself is in [`settings`](super::settings).
+//! The macro that generates `PartialSettings` and its parser from the table of channel settings in [`settings`](super::settings).
 
 use super::channel::Channel;
 
@@ -29,9 +29,9 @@ pub(super) struct Given<'a> {
 pub(crate) struct Context<'a> {
     /// `WRS_SEND_BUFFER`.
     pub(crate) send_buffer_max: usize,
-    /// The channel that the request is about, if it exists. Its own durations pass without a unit.
+    /// The channel that the request is about, if it exists. A duration that equals its current value is accepted without a unit.
     pub(crate) current: Option<&'a Channel>,
-    /// Whether any `timeout` passes without a unit, as in the original service.
+    /// Whether any `timeout` is accepted without a unit, for compatibility with the original service.
     pub(crate) allows_bare_timeout: bool,
 }
 

@@ -1,4 +1,5 @@
-//! The partition that stores the durable channels: its record in the catalogue, its state, and requests to it.
+//! The *partition*, the Raft group that stores durable channels and work queues on disk: its record in the catalogue, its state, and
+//! requests to it. A *founding* records the creation of that group. Each recovery founds it again, as a new *generation*.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -116,7 +117,7 @@ impl Overview {
         })
     }
 
-    /// Whether this node's part needs an operator.
+    /// Whether this node's replica has a fault that an operator must fix.
     pub(crate) fn is_faulty(&self) -> bool {
         self.is_stalled || matches!(self.local.health, Health::OutOfSpace | Health::Damaged | Health::Inaccessible)
     }

@@ -1,4 +1,4 @@
-//! A node's table of wildcards: which shards of the cluster have subscribers of each pattern.
+//! A node's routing table for wildcard subscriptions: which shards of the cluster have subscribers of each name pattern, such as `room:*`.
 
 use std::fmt;
 

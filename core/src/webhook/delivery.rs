@@ -171,8 +171,8 @@ impl Delivery {
         }
     }
 
-    /// Returns the next action after an event or a timeout. `ahead` describes the messages after [`ReplicateOffset::at`], up to the number that
-    /// [`Delivery::lookahead`] returns.
+    /// Returns the next action after an event or a timeout. `ahead` describes the messages after `consumer_offset.at`, up to the number
+    /// that [`Delivery::lookahead`] returns.
     pub(crate) fn next_step(&mut self, now: Time, hook: &Hook, ahead: &Ahead) -> Step {
         match self.stage {
             _ if hook.is_disabled => return Step::Rest(None),

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `url` | parsing and validation of webhook URLs |
 //! | `address` | the addresses that may be called, which keeps requests out of private networks |
-//! | `agreed` | all webhooks, as stored in the catalogue |
+//! | `catalogue` | all webhooks, as stored in the catalogue |
 //! | `options` | custom headers, Basic auth and the body format |
 //! | `push_rate` | how fast a work queue's webhook sends, and how it waits out an outage |
 //! | `pusher_urls` | the URLs in `WRS_PUSHER_HOOK` |
@@ -23,11 +23,11 @@
 //!
 //! ```text
 //! primary                           replica               receiver
-//!  | Mark { at 7, next up to 9 } --> |                        |
-//!  | <--------------------- Marked - |                        |
+//!  | offset: at 7, next up to 9 ---> |                        |
+//!  | <----------------- replicated - |                        |
 //!  | POST 8, 9 ---------------------------------------------> |
 //!  | <------------------------------------------------- 200 - |
-//!  | Mark { at 9, next up to 12 } -> |                        |
+//!  | offset: at 9, next up to 12 --> |                        |
 //! ```
 //!
 //! This module performs no I/O, reads no clock and generates no random numbers.

@@ -1,11 +1,12 @@
-//! How fast a work queue's webhook sends. A *failure* is a response which may mean that the endpoint is overloaded or down.
+//! Adapts how many requests a work queue's webhook has in flight (the *limit*) to the health of its endpoint. A *failure* is a response
+//! which may mean that the endpoint is overloaded or down. The *retry delay* is the webhook's own exponential backoff during an outage.
 //!
 //! 1. Every request uses an attempt, and a failed task waits for its backoff.
 //! 2. Each failure lowers the limit by one and each success raises it by a half, between 1 and `concurrency`.
 //! 3. A failure starts an *outage* if no other request is in flight or has succeeded meanwhile, or if it was a last attempt. The webhook
 //!    then sends one *probe* at a time, with pauses of a sixteenth of the retry delay but at least a second, until a probe succeeds.
 //! 4. A retry or a last attempt may probe only when the retry delay has passed, which a failure then doubles.
-//! 5. `Retry-After` replaces both waits and pauses the webhook. If other requests fill the lowered limit, that does not grow for ten
+//! 5. `Retry-After` replaces both waits and pauses the webhook. If other requests fill the lowered limit, the limit does not grow for ten
 //!    times as long, up to 5 minutes.
 //!
 //! The growth is a trade-off: an endpoint at its capacity refuses one request in three, and the same share of random failures is tolerated.
@@ -85,7 +86,7 @@ impl PushRate {
             return Some(until.since(now));
         }
         if is_last {
-            // With `attempts = 1` no task may probe, so a pause saves giving back the whole queue.
+            // With `attempts = 1` no task may probe, so pause instead of leasing and returning every task in the queue.
             self.resume_at = self.resume_at.max(until);
         }
         is_last.then_some(Duration::ZERO)
@@ -102,7 +103,8 @@ impl PushRate {
         Attempt { is_probe: self.outage.is_some(), is_last, earlier_successes: self.successes }
     }
 
-    /// The webhook continues after a failed deletion. The response that asked for it may have been to a probe.
+    /// Allows the next probe. Call it when the webhook's deletion has failed, because the response that asked for the deletion may have
+    /// ended a probe.
     pub(crate) fn end_probe(&mut self) {
         if let Some(outage) = &mut self.outage {
             outage.is_probing = false;

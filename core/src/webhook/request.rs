@@ -1,4 +1,5 @@
-//! An outgoing HTTP request and its response. These types hold everything that an adapter needs.
+//! An outgoing HTTP request and its response, for webhooks and authorization. The core only builds the request. The *host*, the server that
+//! performs the I/O, sends it.
 
 use std::net::SocketAddr;
 use std::time::Duration;

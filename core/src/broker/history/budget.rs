@@ -1,4 +1,4 @@
-//! Shares `WRS_HISTORY_MEMORY` among the shards of a node.
+//! Divides a node's memory for in-memory histories (`WRS_HISTORY_MEMORY`) among its shards.
 //!
 //! Each shard reports its usage to shard 0 in coarse units. While the node has free memory, any shard may use all of
 //! it. When the node is full, shard 0 announces one limit for all shards, chosen so that only the largest evict. Until
@@ -6,7 +6,8 @@
 
 use crate::base::id::ShardId;
 
-/// Units in a shard's equal share. Rounding leaves at most two units per shard unused: 3 % of the budget.
+/// Usage is reported in units of this fraction of a shard's equal share. Rounding leaves at most two units per shard unused: 3 % of the
+/// budget.
 const UNITS_PER_SHARD: usize = 64;
 /// The percentages of the budget, as projected after a failover, at which the warning is raised and cleared.
 const WARN_PERCENT: (u128, u128) = (90, 80);

@@ -1,4 +1,5 @@
-//! The sequence numbers of each publishing shard, by which a log recognizes a batch that a shard has sent again.
+//! Detects batches that a shard has resent to an in-memory history, so that a failover stores no message twice. A *sender* is a shard with
+//! publishers. It numbers its batches, and the history's log records the numbers that it has stored.
 //!
 //! A node can hold millions of logs, most of them with one or two senders, so the list is compact when small.
 
@@ -18,7 +19,7 @@ struct Sender {
     shard: ShardId,
     /// The highest sequence number received, and its offset.
     newest: (u64, u64),
-    /// The other batches. `None` while there are none.
+    /// The earlier batches that are still unconfirmed. `None` while there are none.
     earlier: Option<Box<Offsets>>,
 }
 
@@ -56,7 +57,7 @@ impl Senders {
         self.0.is_empty()
     }
 
-    /// The number of senders plus that of their recorded batches.
+    /// The number of senders plus the number of their recorded batches, for memory accounting.
     pub(super) fn entries(&self) -> usize {
         self.0.iter().map(|sender| 2 + sender.earlier.as_ref().map_or(0, |earlier| earlier.len())).sum()
     }
@@ -96,7 +97,8 @@ impl Senders {
         self.0 = senders.into();
     }
 
-    /// A transfer has room for each sender's newest offsets. An older batch is still recognized by its number.
+    /// Exports the senders for a log transfer, each with its newest `LINK_LIST_MAX` offsets. An older batch is still recognized by its
+    /// number.
     pub(super) fn export(&self) -> Vec<SeenAt> {
         let export = |sender: &Sender| {
             let excess = sender.offsets().count().saturating_sub(LINK_LIST_MAX);
@@ -105,7 +107,7 @@ impl Senders {
         self.0.iter().map(export).collect()
     }
 
-    /// `last` stands in for the offset of a sender's newest batch if the list lacks it.
+    /// The inverse of `export`. If the list lacks the offset of a sender's newest batch, the offset `last` is used.
     pub(super) fn import(list: &[SeenAt], last: u64) -> Self {
         let mut senders = Senders::default();
         for SeenAt { addr, newest, offsets } in list {

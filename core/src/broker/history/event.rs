@@ -1,4 +1,7 @@
-//! What the history store reports, whichever store a channel has. The events of a shard keep their order.
+//! The events with which the history store (memory, disk or Redis) responds to the broker. The events of a shard keep their order.
+//!
+//! A *page* is the result of one read. A read can also *follow* its channel, which subscribes the shard to the new (*live*) messages. A
+//! *consumer* is a webhook whose offset the store keeps. A *feed* is a channel that collects the messages of other channels.
 
 use std::collections::BTreeSet;
 
@@ -23,14 +26,15 @@ use crate::webhook::{ConsumerOffset, HookId, LastTry};
 pub(in crate::broker) enum StoreEvent {
     /// The result of an append: the cursor after the batch, or why it was refused.
     Stored(NumberedBatch, Result<Cursor, StorageError>),
-    /// The result of a read. A work queue has no messages in it, but counts.
+    /// The result of a read. For a work queue, the page is empty and comes with the queue's statistics.
     Page(ChannelId, Box<Page>, Option<QueueStats>),
-    /// The next page of this read resets its cursor. The reader already has the surviving messages up to this one.
+    /// After a Redis failover: the page for this read will reset the reader's cursor. The reader already has the surviving messages up to
+    /// the cursor given here.
     Translated(Ticket, Cursor),
     ReadFailed(Ticket, StorageError),
-    /// New messages after a page that follows.
+    /// New messages of a channel that this shard follows.
     Live(ChannelId, StoredBatch),
-    /// No further live messages follow until the next read.
+    /// The store sends no more live messages until the channel is read again.
     Interrupted(ChannelId),
     /// Whether a channel exists, and its history if it has one.
     Opened(OpenCaller, Result<Existence, StorageError>, Option<HistorySummary>),
@@ -46,7 +50,7 @@ pub(in crate::broker) enum StoreEvent {
     Recorded(FeedKey, u64),
     /// A feed's backlog has changed.
     Backlog,
-    /// Whether feeds wait for messages of a channel that was unused at this time. It is true if that is unknown.
+    /// Whether feeds wait for messages of a channel that was unused at this time. The flag is also true if the store cannot tell.
     Awaited(ChannelId, Time, bool),
     Watch(WatchEvent),
 }
@@ -61,9 +65,9 @@ pub(in crate::broker) struct HistorySummary {
 /// How far a consumer has got in a history.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::broker) struct Offset {
-    /// `None` until it has stored one.
+    /// `None` until the consumer has stored an offset.
     pub(in crate::broker) consumer_offset: Option<ConsumerOffset>,
-    /// Until when its endpoint has asked it to wait, and the status of that response.
+    /// The end of the endpoint's `Retry-After` delay, and the HTTP status of the response that set it.
     pub(in crate::broker) wait: Option<(Time, u16)>,
 }
 
@@ -83,10 +87,10 @@ pub(in crate::broker) struct Progress {
     pub(in crate::broker) status: Status,
 }
 
-/// Which messages a history has.
+/// The range of messages that a history stores, for reporting the status of its webhooks.
 #[derive(Debug)]
 pub(in crate::broker) struct Extent {
-    /// The offset of the oldest one.
+    /// The offset of the oldest message.
     pub(in crate::broker) first: u64,
     pub(in crate::broker) end: Cursor,
     /// Whether a new log continues the offsets of the one before it, as after a restore.
@@ -102,7 +106,7 @@ impl Extent {
     }
 }
 
-/// For the consumers of a channel. Each ticket is that of the request.
+/// An event for the consumers of a channel. A ticket identifies the request that the event responds to.
 #[derive(Debug)]
 pub(in crate::broker) enum ConsumerEvent {
     Offsets(Ticket, BoxedMap<HookId, Offset>),
@@ -112,16 +116,16 @@ pub(in crate::broker) enum ConsumerEvent {
     OffsetStored(HookId, Ticket),
     /// The history may have messages up to this offset.
     Advanced(u64),
-    /// For the query of another shard.
+    /// The result of `query_extent`, with the shard that has asked.
     Extent(ShardAddr, Ticket, Option<Extent>),
 }
 
-/// For the wildcards of a shard.
+/// An event for a shard's wildcard subscriptions, which *watch* all channels of a namespace.
 #[derive(Debug)]
 pub(in crate::broker) enum WatchEvent {
     /// All namespaces are watched again.
     Watching,
-    /// Messages of these namespaces are missing until then.
+    /// Messages of these namespaces are missed until the next `Watching`.
     Interrupted(BTreeSet<String>),
     /// These namespaces have been reconfigured, so that their subscriptions cannot continue.
     Ended(BTreeSet<String>),

@@ -1,4 +1,5 @@
-//! The idempotency keys of one log, each with the last offset of its batch.
+//! The idempotency keys that one in-memory history remembers to detect retried publishes. Each maps to the last offset of its batch. A
+//! small table is a plain list, and a larger one also has an index.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,7 +9,7 @@ use crate::peer_message::Key;
 
 /// The most keys that are searched one by one. The smallest index takes as much memory as nine keys.
 const UNINDEXED_MAX: usize = 16;
-/// A key's average share of the list and of the index, which both have spare capacity.
+/// The average memory of one key in the list and in the index, including their spare capacity.
 const LISTED_BYTES: usize = 40;
 const INDEXED_BYTES: usize = 48;
 

@@ -1,4 +1,6 @@
-//! What a log remembers to recognize a client's retry: idempotency keys, and the records of publishers with numbered keys.
+//! Detects a client's retried publish, so that its messages are stored only once. There are two kinds of idempotency keys. An ordinary key
+//! is remembered by its digest. A *numbered* key is a publisher id with a sequence number, and one *record* per publisher covers all its
+//! numbers.
 //!
 //! Each kind has its own table and limits, so that neither displaces the other. A node can hold millions of logs, so a log without
 //! either has no allocation for them.
@@ -20,7 +22,7 @@ fn age_ms(time: Time, now: Time) -> u64 {
     u64::try_from(now.since(time).as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The latest use of anything that a table has evicted before it expired.
+/// The latest time of use among the entries that a table has evicted before they expired.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Evicted(Option<Time>);
 
@@ -40,7 +42,7 @@ impl Evicted {
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Tables {
-    /// `None` while there are no keys. The shipped clients need only records.
+    /// `None` while there are no keys. The official client libraries use only numbered keys.
     keys: Option<Box<KeyTable>>,
     records: RecordTable,
     evicted_key: Evicted,
@@ -116,7 +118,8 @@ impl Keys {
         self.key_table()?.find(key)
     }
 
-    /// Decides about a batch with strict keys. `key` is the digest of its ordinary key.
+    /// Decides whether a batch is new or a retry. With strict keys, the verdict is `Unknown` if an earlier attempt may have been forgotten.
+    /// `key` is the digest of its ordinary key.
     pub(super) fn verdict(&self, strict: &StrictKeys, key: Option<u128>, now: Time) -> Verdict {
         let Some(tables) = self.0.as_deref() else { return strict.verdict(None, None, None) };
         let by_key = key.filter(|_| strict.needs_key_lookup()).and_then(|key| self.find(key));
@@ -170,7 +173,7 @@ impl Keys {
         self.key_table().into_iter().flat_map(KeyTable::iter).copied().collect()
     }
 
-    /// Everything else, in parts of at most `part_max` records.
+    /// The records and the eviction times, for a transfer, in parts of at most `part_max` records.
     pub(crate) fn export_records(&self, now: Time, part_max: usize) -> Vec<RecordsPart> {
         let Some(Tables { records, evicted_key, evicted_record, .. }) = self.0.as_deref() else { return Vec::new() };
         let mut unsent = records.iter().peekable();

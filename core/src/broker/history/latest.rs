@@ -1,4 +1,4 @@
-//! Reads the latest message of a history for a snapshot, from a primary or from the partition.
+//! Types and helpers for a wildcard subscription's *snapshot*: the latest message of each matching channel, which is sent at the start.
 
 use bytes::Bytes;
 
@@ -12,10 +12,10 @@ use crate::model::catalogue::Catalogue;
 use crate::peer_message::wildcards::Value;
 use crate::peer_message::{Page, Wanted};
 
-/// A step of a snapshot, and each response to it, takes no further message once it has this many bytes.
+/// A snapshot is read in steps. A step, and each response to it, takes no further message once it has this many bytes.
 pub(in crate::broker) const STEP_BYTES: usize = 64 << 10;
 
-/// How a store refers to a history. One that other relays write to need not be in the catalogue.
+/// How a store refers to a history. A history in Redis goes by its name, because it may be missing from this node's catalogue.
 #[derive(Clone, Debug)]
 pub(in crate::broker) enum HistoryRef {
     Id(ChannelId),
@@ -53,7 +53,7 @@ pub(in crate::broker) struct LatestValue {
     pub(in crate::broker) frame: Bytes,
 }
 
-/// Two messages, because the last one may be the end of a closed stream.
+/// The read that finds the latest message. It asks for two, because the last may be the end marker of a closed stream.
 pub(in crate::broker) const WANTED: Wanted =
     Wanted { since: Since::Last(2), before: None, limit: 2, newest: true, follow: false };
 

@@ -1,4 +1,4 @@
-//! The log of one channel on one shard.
+//! One copy of a channel's in-memory history, at its primary shard or its replica. Subscribers read it in pages to resume from a cursor.
 //!
 //! Each batch is stored in its own allocation, and its messages have consecutive offsets. A message gets exactly one
 //! offset, however often it is retried. To ensure this, the log records which batches it has from each publishing
@@ -23,8 +23,8 @@ use crate::codec::frame;
 use crate::model::channel::Retention;
 use crate::peer_message::{Key, Page, PageBatch, Piece, Ticket, Wanted};
 
-/// How long an idle history retains its sender counters. They detect retried batches, which arrive within seconds of a
-/// failover.
+/// How long an idle history retains its *sender counters*, the batch numbers of each publishing shard. They detect retried batches, which
+/// arrive within seconds of a failover.
 const SENDER_AGE_MAX: Duration = Duration::from_secs(60);
 /// Expired keys and counters are collected this much later, so that a timer collects many at once.
 const COLLECTION_DELAY: Duration = Duration::from_secs(1);
@@ -110,7 +110,7 @@ pub(crate) struct HistoryLog {
     active: Time,
     /// When the log is next checked for expired messages.
     pub timer: Option<Time>,
-    /// The generation of [`Histories`](super::Histories) in which its primary became idle, or 0.
+    /// The generation of [`Histories`](super::Histories) in which its primary became idle, `LINGERING` shortly before that, or 0.
     pub(super) idle_in: u32,
     /// At the primary: whether the shards with subscribers have been woken in this epoch.
     pub(super) has_woken_readers: bool,
@@ -216,7 +216,7 @@ impl HistoryLog {
         match self.senders.find(origin.addr, origin.number) {
             None => by_keys(),
             Some(Some(last)) => Verdict::Stored(last),
-            // The shard sends a batch again that was not appended. Later ones were, so it is too late to append this one.
+            // The shard sends a batch again that was not appended. Later batches were appended, so this one would be out of order.
             Some(None) => match by_keys() {
                 Verdict::New => Verdict::Unknown,
                 verdict => verdict,
@@ -316,7 +316,7 @@ impl HistoryLog {
 
     /// Removes the oldest messages until `limits` are met. Messages after `committed` remain, as subscribers need them.
     ///
-    /// It removes at most `budget` messages, and returns whether it has used that up.
+    /// It removes at most `budget` messages, and returns whether it has reached that number.
     pub(crate) fn trim(&mut self, limits: Retention, now: Time, committed: u64, mut budget: usize) -> bool {
         let ttl = Duration::from_millis(limits.ttl_ms);
         // The end of a stream counts towards no limit.
@@ -326,13 +326,13 @@ impl HistoryLog {
         };
         // Readers do not see uncommitted messages, so these do not displace the latest committed one.
         let latest = if committed < self.last { committed } else { u64::MAX };
-        let is_over = |log: &Self| {
+        let exceeds_limits = |log: &Self| {
             let is_too_large = log.last + 1 - log.first() > size || log.payload > bytes;
             (is_too_large && log.first() < latest)
                 || log.batches.front().is_some_and(|batch| now.since(batch.born) >= ttl)
         };
 
-        while budget > 0 && is_over(self) && self.pop(committed) {
+        while budget > 0 && exceeds_limits(self) && self.pop(committed) {
             budget -= 1;
         }
         self.keys.expire(now);

@@ -1,6 +1,6 @@
 //! Channel histories, which let a subscriber resume exactly where it stopped.
 //!
-//! Two nodes hold a [log](struct@Copy) of each history: the *primary* and the *replica*, which are first and second in
+//! Two nodes hold a log (`HistoryLog`) of each history: the *primary* and the *replica*, which are first and second in
 //! the channel's ownership order. The primary assigns offsets and replicates each message before any client sees it. If
 //! either node fails, the other therefore has every message that a client has seen. A single node has no replica.
 //!
@@ -53,7 +53,7 @@ use usage::{Footprint, Usage, Victim};
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 
-/// In place of the generation in which a primary became idle: its state is freed soon.
+/// The value of `HistoryLog::idle_in` for a primary that has nothing in progress, and whose state is freed after a delay.
 const LINGERING: u32 = u32::MAX;
 
 pub(crate) use crate::base::id::ShardAddr;
@@ -116,8 +116,8 @@ impl Histories {
         self.logs.get(&channel)
     }
 
-    /// Frees the state of a primary that serves and has nothing in progress. All of it follows from the log and the epoch. If it
-    /// `lingers`, that waits for [`Histories::end_lingering`].
+    /// Frees the state of a primary that serves and has nothing in progress. The state can be rebuilt from the log and the epoch. If
+    /// `lingers` returns true, it is only freed by [`Histories::end_lingering`].
     pub(crate) fn set_idle_unless(&mut self, channel: ChannelId, lingers: impl FnOnce() -> bool) {
         let Some(log) = self.logs.get_mut(&channel).filter(|log| log.idle_in != LINGERING) else { return };
         if !self.primaries.get(&channel).is_some_and(PrimaryState::is_idle) {

@@ -4,7 +4,8 @@
 //! each epoch change, and the primary deduplicates them by sequence number. Each channel has its own limit, above which
 //! its publishers are paused, so a stalled primary does not block other channels.
 //!
-//! A store without a primary retains its batches itself. They only *reserve* their part of the limit here.
+//! The disk and Redis stores have no primary, and hold their pending batches themselves. Those only *reserve* their bytes of the limit
+//! here.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -41,7 +42,7 @@ pub(in crate::broker) struct NumberedBatch {
 struct Backlog {
     /// Sequence numbers and batches, starting at the oldest unconfirmed one. Confirmed batches are `None`.
     batches: VecDeque<(u64, Option<Batch>)>,
-    /// The number of the batch that started it. Earlier reservations were dropped.
+    /// The number of this backlog's first batch. Reservations with lower numbers were dropped.
     since: u64,
     bytes: usize,
 }

@@ -1,4 +1,4 @@
-//! Splits a page of a history into its batches, or into smaller pages.
+//! Splits a *page*, the result of one read of a channel's history, into its batches or into smaller pages.
 
 use bytes::Bytes;
 
@@ -25,7 +25,7 @@ impl StoredBatch {
     }
 }
 
-/// The oldest messages of one source that a feed has not taken.
+/// The oldest messages that a feed has yet to copy from one of its source channels.
 #[derive(Debug)]
 pub(in crate::broker) struct Waiting {
     pub(in crate::broker) name: String,

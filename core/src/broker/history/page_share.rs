@@ -1,4 +1,5 @@
-//! A fraction of a page, so that a connection can read many short histories at once in the memory of a few pages.
+//! Limits the memory of a connection that catches up on many short histories at once. Each read asks only for a *share*: a fraction of a
+//! *page*, which is the normal size of one read.
 //!
 //! A share is estimated from a subscription's first page. The store returns no more than the share, even if that leaves the page
 //! empty. All later pages are whole, so a wrong estimate costs one round trip.
@@ -9,7 +10,7 @@ use super::page::shorten;
 use crate::codec::frame;
 use crate::peer_message::Page;
 
-/// The parts of a whole page. One part has room for 64 messages and 16 KiB.
+/// The number of parts in a whole page. One part has room for 64 messages and 16 KiB.
 const PARTS: u8 = 16;
 
 /// From one part of a page to all of them.

@@ -1,4 +1,4 @@
-//! The size of the pages of a reader that catches up.
+//! Adapts how many messages a subscriber reads at once (a *page*) while it catches up on a channel's history.
 //!
 //! Such a reader gets one page per round trip to the store, whereas live messages are pushed. With pages of a fixed size, it would never
 //! catch up on a channel that gets more than a page per round trip. The size therefore doubles while the reader gains too little, and
@@ -61,7 +61,7 @@ impl PageSize {
     /// The limit for the page that is requested now. A larger page never exceeds `send_buffer`, which a live subscriber may fill too.
     pub(in crate::broker) fn next_limit(&mut self, now: Time, send_buffer: usize) -> u64 {
         if now.since(self.received) > self.received.since(self.requested).saturating_mul(SLOW_FACTOR) {
-            // One of these undoes the growth after the last page.
+            // Halve the size twice, because `on_page` may just have doubled it.
             self.doublings = self.doublings.saturating_sub(2);
         }
         self.requested = now;

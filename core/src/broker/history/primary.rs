@@ -1,4 +1,5 @@
-//! The primary's state for one history in one epoch.
+//! The state of a *primary*, the shard that orders the messages of an in-memory history, in one *epoch*: a period in which the set of live
+//! nodes does not change. Each epoch starts with a *handover*, which moves the log to the primary and its replica.
 //!
 //! Before the primary serves, its replica must have an identical log and all other shards must have dropped theirs.
 //! Otherwise a later handover could mistake a stale log for the newest. A message is then *committed* once the replica
@@ -16,7 +17,7 @@ pub(crate) enum Stage {
     /// Waiting to receive the log.
     Fetching,
     /// Waiting until the replica has an identical log.
-    Giving,
+    SendingToReplica,
     /// Waiting for these shards to drop their logs.
     Dropping(BTreeSet<ShardAddr>),
     /// Serving.
@@ -103,7 +104,7 @@ impl PrimaryState {
     }
 
     /// Returns whether the replica has the oldest uncommitted batch.
-    pub(crate) fn has_copied(&self) -> bool {
+    pub(crate) fn replica_has_next_batch(&self) -> bool {
         self.open.front().is_some_and(|batch| batch.last <= self.copied)
     }
 

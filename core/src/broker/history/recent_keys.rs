@@ -1,7 +1,8 @@
-//! The idempotency keys of channels without a history, on the one shard of a node that decides about them.
+//! Detects retried publishes on channels without a history. One shard of the node remembers a channel's recent idempotency keys. A `Claim`
+//! is a publisher's request to that shard to check its keys.
 //!
-//! A channel has the same tables and limits as a history. When the shard's memory for them is full, the channel that has the most
-//! forgets its oldest, so a flood on one channel displaces nothing on quiet ones.
+//! A channel has the same tables and limits as a history. When the shard's memory for them is full, the channel with the most keys
+//! forgets its oldest key, so a flood on one channel displaces nothing on quiet ones.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -18,9 +19,9 @@ use crate::peer_message::keys::Claim;
 
 /// The memory for these keys on a whole node.
 pub(in crate::broker) const RECENT_KEY_BYTES_MAX: usize = 32 << 20;
-/// A channel's share of the map and of both indexes.
+/// The memory of one channel in the map and in both indexes.
 const ENTRY_BYTES: usize = size_of::<Entry>() + 3 * INDEX_ENTRY_BYTES;
-/// A channel's place in the indexes may be this much too early, so that a busy one rarely moves.
+/// A channel's expiry in the indexes may be this much too early, so that a busy channel is rarely reindexed.
 const EXPIRY_SLACK: Duration = Duration::from_secs(1);
 /// Takes the place of the offset for a key whose outcome is unknown. It is above all sequences.
 const UNKNOWN: u64 = 1 << 62;
@@ -81,7 +82,7 @@ impl RecentKeys {
         }
         entry.channel = claim.channel.or(entry.channel);
         match claim.strict.as_ref().and_then(|strict| strict.numbered.as_ref()) {
-            // Offsets that follow the sequences keep a record short.
+            // The channel has no real offsets. Offsets that grow with the sequence numbers keep the publisher's record short.
             Some(numbered) => {
                 entry.keys.record_numbered(numbered, offset + numbered.sequences.last().unwrap_or(&0), now)
             }

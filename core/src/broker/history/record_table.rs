@@ -1,4 +1,5 @@
-//! The records of the publishers of one log.
+//! Detects retried publishes with *numbered* idempotency keys, which consist of a publisher id and a sequence number. A history's log has
+//! one *record* per publisher, with the sequence numbers that it has stored. The least recently used record is evicted first.
 //!
 //! Most logs have one publisher, and the smallest indexes take as much memory as ten records. The first records are therefore
 //! stored inline in one list of the exact size.
@@ -12,7 +13,7 @@ use crate::base::time::Time;
 
 /// The most records that are searched one by one. A table that shrinks keeps its indexes down to half of this.
 const INLINE_MAX: usize = 16;
-/// A record's average share of both indexes, whose nodes are not full.
+/// The average memory of one record in both indexes, whose nodes are not full.
 const INDEXED_BYTES: usize = 112;
 
 #[derive(Clone, PartialEq, Eq, Debug)]

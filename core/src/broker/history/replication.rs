@@ -1,4 +1,5 @@
-//! Tracks whether all histories are replicated in the current epoch.
+//! Tracks whether all in-memory histories have a replica again after a node has joined or left. Such a change starts a new *epoch*, and
+//! each history then needs a *handover*, which moves its log to its new primary and replica.
 //!
 //! A primary serves a history once its replica has an identical log and all other logs are dropped. Each shard reports
 //! when it serves every history that existed at the start of the epoch, and shard 0 reports this for its node to all
@@ -14,7 +15,8 @@ use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::model::members::Members;
 
-/// However long its messages wait, a shard starts one window of handovers in this time. That is 20,000 a second for the node.
+/// The minimum rate: even if peers respond slowly, a shard starts `window` handovers (see `next_due`) in this time. That is 20,000 a second
+/// for the node.
 const WINDOW_TIME_MAX: Duration = Duration::from_millis(25);
 
 /// The end of each log that the shards have reported.
@@ -33,7 +35,7 @@ pub(crate) struct ShardReplication {
     single: BTreeSet<ChannelId>,
     /// The epoch, until it has been reported.
     unreported: Option<u64>,
-    /// The handovers that have started in their turn.
+    /// How many histories `advance` has passed.
     started: usize,
 }
 

@@ -1,4 +1,5 @@
-//! What a shard asks of its history store, if no primary on another shard has to respond.
+//! The requests that a shard queues for the disk and Redis stores of histories. Requests for in-memory histories go to their primary
+//! instead.
 
 use wrs_storage::protocol::GroupRun;
 
@@ -17,14 +18,14 @@ pub(in crate::broker) struct TaskOptions {
     pub(in crate::broker) replaces: bool,
     /// `delay_ms` and `replaces` of each task after the first. It is empty unless separate publishes were joined.
     pub(in crate::broker) later: Vec<(u64, bool)>,
-    /// Empty, or one for all tasks, or one for each.
+    /// The trace contexts: none, one for all tasks, or one for each task.
     pub(in crate::broker) traces: Vec<Option<TraceContext>>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::broker) struct Read {
     pub(in crate::broker) channel: ChannelId,
-    /// The page has this ticket.
+    /// The request id, which the resulting page repeats.
     pub(in crate::broker) ticket: Ticket,
     pub(in crate::broker) wanted: Wanted,
     /// Whether it waits through an outage of the store instead of failing.
@@ -35,7 +36,7 @@ pub(in crate::broker) struct Read {
 #[derive(Debug)]
 pub(in crate::broker) enum StoreRequest {
     Append(NumberedBatch, TaskOptions),
-    /// With the account in whose turn it runs.
+    /// The account is the user or address whose share of the Redis link the read uses.
     Read(Read, Option<Account>),
     /// Stops a channel's live messages, unless a read after this ticket has asked for them.
     Unfollow(ChannelId, Ticket),

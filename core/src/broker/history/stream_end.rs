@@ -1,7 +1,7 @@
-//! What every kind of primary and every reader does with the end of a closed stream.
+//! Closable channels (streams): how the stores and the readers handle the *end*, the marker that closing appends to the history.
 //!
 //! The end is the last frame of a log (see [`crate::codec::end`]). A primary includes it in pages and live batches like a message.
-//! The reader's shard takes it off, delivers the rest, and then reports the end.
+//! The reader's shard removes it, delivers the rest, and then reports the end.
 
 use std::time::Duration;
 
@@ -77,7 +77,8 @@ pub(crate) fn resumes_at_end(since: Since, page: &Page) -> bool {
     since == Since::Cursor(page.end) && is_end(&page.frames)
 }
 
-/// Makes the end a webhook request of its own. Neither it nor the messages before it wait for a batch to fill.
+/// Prepares a page for a webhook, so that the end gets a request of its own. Neither the end nor the messages before it wait for a batch to
+/// fill.
 pub(in crate::broker) fn isolate_end(page: &mut Page) {
     if is_end(&page.frames) || take_end(page).is_some() {
         page.more = true;

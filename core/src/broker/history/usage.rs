@@ -1,4 +1,5 @@
-//! Memory accounting and eviction order for a shard's histories.
+//! Memory accounting and eviction order for a shard's in-memory histories. Besides messages, a history holds three things that detect
+//! retries: idempotency *keys*, a *record* of each publisher's numbered keys, and the batch numbers of each shard (*sender counters*).
 //!
 //! Messages, idempotency keys and the records of publishers are evicted from the history that has the most. Messages are guaranteed
 //! half of the limit, keys a quarter and records an eighth, so none can displace the others. Sender counters are never evicted,
@@ -8,7 +9,7 @@ use std::collections::BTreeSet;
 
 use crate::base::id::ChannelId;
 
-/// A history's average share of a [`BySize`], whose nodes are not full.
+/// The average memory of one history in a [`BySize`], whose nodes are not full.
 pub(super) const INDEX_ENTRY_BYTES: usize = 48;
 
 /// Bytes of memory, by kind.

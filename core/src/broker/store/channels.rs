@@ -1,6 +1,7 @@
-//! What a channel's store means for opening, defining and deleting it.
+//! The parts of opening, creating, updating and deleting a channel that depend on its store: memory, disk or Redis. A *shared* channel is
+//! stored in the *engine* (Redis or Valkey), where independent servers (*relays*) all use it.
 //!
-//! The catalogue decides whether a channel in memory or on disk exists. For a shared channel the engine does, and a relay's entry only
+//! The catalogue decides whether a channel in memory or on disk exists. For a shared channel the engine decides, and a catalogue entry only
 //! caches that. Shared feeds and webhooks are definitions in the engine, from where they reach every catalogue.
 
 use std::collections::VecDeque;
@@ -123,7 +124,7 @@ fn make_shared_feed(channel: &mut Channel, warnings: &mut Vec<Warning>) -> Resul
     if channel.pattern != Pattern::PubSub {
         return Err(Unsupported::FeedPattern);
     }
-    // No relay knows whether the others use it.
+    // No relay knows whether the others use the feed, so it cannot have an idle timeout.
     if channel.timeout_ms.is_some() {
         return Err(Unsupported::FeedTimeout);
     }
@@ -155,7 +156,8 @@ pub(in crate::broker) fn check_update(
     if (channel.shared || becomes_shared) && has_own_settings { Err(Unsupported::OwnSettings) } else { Ok(Vec::new()) }
 }
 
-/// Checks that a channel can have scoped tokens. Those in one relay's entry would not work on the others.
+/// Checks that a channel can have scoped tokens. A shared channel cannot, because tokens in one relay's catalogue would not work on the
+/// others.
 pub(in crate::broker) fn check_tokens(catalogue: &Catalogue, channel: ChannelId) -> Result<(), Unsupported> {
     match Kind::of(catalogue, channel) {
         Kind::Memory | Kind::Disk => Ok(()),
@@ -226,7 +228,7 @@ pub(in crate::broker) fn deletion_steps(
     if id.is_some_and(|id| catalogue.hooks().of(id).next().is_some()) {
         steps.push_back(DeleteStep::Webhooks(name.clone()));
     }
-    // The history goes before the subscribers, so that one who reconnects after its 4404 cannot read the old messages.
+    // Delete the history before disconnecting the subscribers (close code 4404), so that they cannot reconnect and read the old messages.
     let request = RelayRequest::Delete { channel: name.as_str().to_owned() };
     steps.extend([DeleteStep::History(name), DeleteStep::Relays(Recipients::AllExcept(Vec::new()), request)]);
     steps
@@ -237,7 +239,7 @@ pub(in crate::broker) fn entry_to_delete(catalogue: &Catalogue, name: &str) -> O
     catalogue.find(name).filter(|id| Kind::of(catalogue, *id) == Kind::Redis)
 }
 
-/// The row set with a channel's members, if its store keeps them. Otherwise the shards of this cluster do.
+/// Where Redis stores a channel's presence members. `None` if the shards of this cluster keep them.
 pub(in crate::broker) fn member_rows(catalogue: &Catalogue, channel: ChannelId) -> Option<RowSet> {
     match Kind::of(catalogue, channel) {
         Kind::Memory | Kind::Disk => None,
@@ -253,7 +255,8 @@ pub(in crate::broker) fn outlives_node(catalogue: &Catalogue, channel: ChannelId
     }
 }
 
-/// Explains why a feed gets nothing from one of its namespaces. It can be older than their setting `shared`.
+/// Explains why a feed gets nothing from one of its namespaces. That happens if a namespace's `shared` has changed since the feed was
+/// created.
 pub(in crate::broker) fn unreachable_source(namespaces: &Namespaces, channel: &Channel) -> Option<String> {
     let source = namespaces.source_of(channel.feed.as_ref()?, !channel.shared)?;
     let (name, kind) = (channel.name.as_ref()?, if channel.shared { "not shared" } else { "shared" });

@@ -1,4 +1,5 @@
-//! Consumers: readers on a channel's owner that keep their offsets in its store.
+//! The store's interface for webhook delivery. A *consumer* is a webhook that reads a channel's history on the channel's owner shard, and
+//! keeps its offset in the channel's store. A shard *releases* a channel when it stops running its consumers.
 //!
 //! A consumer has one request at a time, so it stores each offset before it reads the messages after it. Responses to a consumer
 //! that has been restarted or released since are dropped here.
@@ -23,16 +24,16 @@ enum Pending {
 
 #[derive(Debug)]
 struct Consumed {
-    /// The request for the offsets. Earlier requests are void.
+    /// The ticket of the request that loads the offsets. Responses to earlier requests are ignored.
     since: Ticket,
     has_offsets: bool,
     pending: BoxedMap<HookId, Pending>,
-    /// The consumers that were last deleted. One returns if a relay has missed a version of it.
+    /// The most recently deleted consumers. A relay that has missed a version of a shared webhook deletes it and creates it again.
     deleted: VecDeque<HookId>,
 }
 
 impl Consumed {
-    /// Restarts the channel's consumers if a deleted one returns, because only the store still has its offset.
+    /// Restarts the channel's consumers if a deleted one is created again, because only the store still has its offset.
     fn track_deletion(&mut self, bus: &mut Bus, channel: ChannelId, consumer: HookId, exists: bool) {
         if !exists {
             self.deleted.push_front(consumer);
@@ -81,7 +82,7 @@ impl HistoryStore {
         is_owner && bus.is_current(bus.epoch())
     }
 
-    /// Whether no other node can have taken over a channel's consumers because this one seemed to have failed.
+    /// Whether this node's leases are valid, so that no other node can have taken over the channel's consumers.
     pub(in crate::broker) fn has_lease(&self, bus: &Bus, channel: ChannelId) -> bool {
         bus.router.may_decide(bus.now)
             && match Kind::of(bus.catalogue, channel) {
@@ -117,7 +118,7 @@ impl HistoryStore {
     /// for that, call this again after [`StoreEvent::MayDeliver`].
     pub(in crate::broker) fn consume(&mut self, bus: &mut Bus, channel: ChannelId) -> bool {
         let is_new = !self.consumers.has(channel);
-        // Queries reach every relay.
+        // Status queries also reach the relays that do not deliver this channel.
         if is_new && Kind::of(bus.catalogue, channel) == Kind::Redis && !self.may_deliver(bus, channel) {
             return false;
         }

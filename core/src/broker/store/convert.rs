@@ -1,4 +1,4 @@
-//! Converts the cursors, reads and pages that the partition and the link to Redis have in common.
+//! Converts cursors, reads and pages between the broker's types and those of `wrs-storage`, which the disk and Redis stores both use.
 
 use std::time::Duration;
 
@@ -57,7 +57,8 @@ pub(super) fn page(ticket: Ticket, page: stored::Page, now: Time) -> Page {
     Page { ticket, resume, before, end, more: page.more, follows: page.follows, batches, frames }
 }
 
-/// What a reader needs instead of this page, if its stream is closed and the page does not show that properly.
+/// If the stream is closed, returns the read to send instead of `wanted`, so that the reader gets the end marker. `None` if this page will
+/// do.
 pub(super) fn adapt_to_end(wanted: Wanted, page: &stored::Page) -> Option<Wanted> {
     // A reader that asks by age starts after the end if that is older.
     let age = if page.before == page.end { Duration::MAX } else { Duration::ZERO };

@@ -1,7 +1,8 @@
-//! The backlog of a feed: the messages of its sources that it has not confirmed.
+//! The store's interface for *feeds*: channels that collect copies (*records*) of the messages of other channels, their *sources*. A feed's
+//! *backlog* is the messages that it has yet to copy.
 //!
-//! A feed takes them when it has room, and confirms each once it has stored the copy. A history in memory offers them on its
-//! primary. The partition offers all of its own on the feed's owner, and Redis on the node that its leases select.
+//! A feed takes messages when it has room, and confirms each once it has stored the copy. An in-memory source supplies them on its
+//! primary shard, a durable one on the feed's owner shard, and one in Redis on the node that the leases there select.
 
 use super::{HistoryStore, Kind, StoredOccupancy, memory};
 use crate::base::cursor::Cursor;
@@ -25,7 +26,7 @@ enum Source {
     Redis,
 }
 
-/// A feed's occupancy, if its store keeps that. Otherwise the shards of this cluster collect it.
+/// Access to a feed's occupancy (who subscribes to its sources) in Redis. `None` if the shards of this cluster collect it.
 pub(in crate::broker) fn occupancy(bus: &Bus, feed: ChannelId) -> Option<StoredOccupancy> {
     match Kind::of(bus.catalogue, feed) {
         Kind::Memory | Kind::Disk => None,
@@ -61,7 +62,7 @@ impl HistoryStore {
         self.redis.on_backlog(bus, feed, message);
     }
 
-    /// Takes the next part of a feed's backlog. Without room, it returns only what the partition has read already.
+    /// Takes the next part of a feed's backlog. If the feed has no room, this returns only what was already read from disk.
     pub(in crate::broker) fn backlog(
         &mut self,
         bus: &Bus,

@@ -67,7 +67,7 @@ impl HistoryStore {
         self.disk.on_epoch(bus);
     }
 
-    /// Visits a channel in the pass that follows the end of an epoch.
+    /// Drops a history's deduplication state for nodes that have left. It is called for each channel after an epoch ends.
     pub(in crate::broker) fn forget_ended_publishers(&mut self, bus: &Bus, channel: ChannelId) {
         self.memory.forget_ended_publishers(bus, channel);
     }

@@ -56,10 +56,10 @@ use crate::settings::Config;
 /// The publisher of all records of feeds. No client has this key.
 pub(super) const FEED_WRITER: Key = Key(0);
 
-/// What a peer message about histories leads to.
+/// The result of handling another shard's message about histories.
 #[derive(Debug, Default)]
 pub(super) struct LinkMessageOutcome {
-    /// A primary's response for a publisher or a reader. It bypasses the queue of events, because every message has one.
+    /// A primary's response for a publisher or a reader. It bypasses the queue of events, because every publish causes one.
     pub(super) event: Option<StoreEvent>,
     /// A peer whose window is full, if the message was passed on.
     pub(super) full: Option<PeerId>,
@@ -117,7 +117,7 @@ impl HistoryStore {
         &mut self.disk
     }
 
-    /// The state of a primary has lingered for long enough.
+    /// Frees the state of an in-memory history's primary, if it is still idle after a delay.
     pub(super) fn free_primary(&mut self, channel: ChannelId) {
         self.memory.free_primary(channel);
     }
@@ -127,8 +127,8 @@ impl HistoryStore {
         self.memory.log(channel)
     }
 
-    /// A response of the partition is handled only after the events of the earlier ones. Otherwise a live message that nobody
-    /// wants could cancel the following that a later page has started.
+    /// Returns the next event. A disk response is handled only after the events of the earlier ones. Otherwise a live message that nobody
+    /// wants could unfollow a channel that a later read has just followed.
     pub(super) fn next_event(&mut self, bus: &mut Bus) -> Option<StoreEvent> {
         loop {
             match bus.next_store_event() {
@@ -152,7 +152,7 @@ impl HistoryStore {
             StoreEvent::Interrupted(channel) => (channel, None),
             _ => return true,
         };
-        // Only the stores without a primary queue these events. Readers and consumers share their live messages.
+        // Only the disk and Redis stores queue these events. Readers and consumers share their live messages.
         if self.consumers.has(channel) {
             let end = end.map_or(u64::MAX, |batch| after(batch.before, &batch.frames).offset);
             bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Advanced(end)));
@@ -183,7 +183,7 @@ fn finish_append(bus: &mut Bus, batch: NumberedBatch, result: Result<Cursor, Sto
     }
 }
 
-/// Resumes the publishers that a finished batch has paused.
+/// Returns the event for a finished batch, and resumes the publishers that were paused by its channel's backlog.
 #[inline]
 fn stored(bus: &mut Bus, batch: NumberedBatch, result: Result<Cursor, StorageError>) -> StoreEvent {
     let resumed = bus.router.outgoing.resumed(batch.channel);

@@ -1,4 +1,4 @@
-//! The format in which the partition and Redis store a consumer's offset.
+//! The format in which the disk and Redis stores keep a webhook's delivery progress. The fields mirror those of `ConsumerOffset`.
 
 use std::time::Duration;
 

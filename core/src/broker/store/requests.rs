@@ -1,6 +1,6 @@
-//! Appends, reads and descriptions, and what a channel's store can do.
+//! Sends appends, reads and size queries to the store of a channel's history (memory, disk or Redis), and says what each store can do.
 //!
-//! A request about a history in memory is a message to its primary. The others wait in one queue, so a read follows the batches
+//! A request about a history in memory is a message to its primary. Other requests wait in one queue, so a read runs after the batches
 //! that were published before it.
 
 use super::{HistoryStore, Kind, finish_append, open, refusal_by_feed};
@@ -39,7 +39,8 @@ pub(in crate::broker) fn read(bus: &mut Bus, read: Read, account: Option<Account
     }
 }
 
-/// Whether the store wakes a channel's subscribers at its first batch of an epoch. A node that is alone has no links to spare.
+/// Whether the store wakes a channel's subscribers at its first batch of an epoch. That saves traffic between nodes, so a single node does
+/// not.
 pub(in crate::broker) fn wakes_readers(bus: &Bus, entry: &ChannelEntry) -> bool {
     entry.has_primary() && bus.members().live_count() > 1
 }
@@ -106,7 +107,7 @@ pub(in crate::broker) fn is_permanent(channel: &Channel) -> bool {
     channel.is_durable()
 }
 
-/// Whether a batch costs the channel's store much less than its single messages.
+/// Whether the channel's store appends one batch much more cheaply than the same messages one by one.
 pub(in crate::broker) fn prefers_batches(catalogue: &Catalogue, channel: ChannelId) -> bool {
     match Kind::of(catalogue, channel) {
         Kind::Memory | Kind::Redis => false,

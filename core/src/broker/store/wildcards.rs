@@ -1,4 +1,5 @@
-//! What wildcards need of histories: the new messages of whole namespaces, and the latest message of many channels.
+//! The store's interface for wildcard subscriptions: *watching* a namespace for the new messages of all its channels, and reading the
+//! latest message of many channels for a subscription's snapshot.
 
 use super::{HistoryStore, Kind};
 use crate::base::boxed_map::BoxedMap;

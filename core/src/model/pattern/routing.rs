@@ -1,4 +1,4 @@
-//! What the router distinguishes of a pattern.
+//! Maps a channel's messaging pattern to the way in which the router delivers its messages.
 
 use super::Pattern;
 

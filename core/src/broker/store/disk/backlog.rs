@@ -1,6 +1,7 @@
-//! The messages in the partition that wait for a feed, on the feed's owner.
+//! Supplies a feed with the messages that it has yet to copy from its durable source channels. This runs on the feed's owner shard. The
+//! *partition* is the Raft group that stores durable channels.
 //!
-//! The partition knows which messages wait. A cycle reads some of them, waits until the feed has confirmed them all, and tells the
+//! The partition knows which messages wait. A *cycle* reads some of them, waits until the feed has confirmed them all, and tells the
 //! partition. A former owner finishes its cycle, which can only cause duplicates.
 
 use std::collections::VecDeque;
@@ -30,7 +31,7 @@ pub(super) struct Backlog {
     ready: VecDeque<Waiting>,
     /// The messages and gaps of this cycle that the feed has not confirmed.
     unconfirmed: u64,
-    /// The positions after them, until the partition has these.
+    /// Each source's cursor after this cycle, until the partition has stored it.
     copied: Vec<(ChannelKey, stored::Cursor)>,
     is_writing: bool,
     /// The waiting messages according to the last read, and how many of them that read has taken.
@@ -102,14 +103,14 @@ impl Disk {
         has_ready
     }
 
-    /// A read of no source returns only the lag.
+    /// Updates `lag` with a read that asks for zero sources.
     pub(in crate::broker::store) fn refresh_lag(&mut self, bus: &mut Bus, feed: FeedKey) {
         if self.backlogs.get(&feed).is_some_and(|backlog| backlog.unconfirmed > 0) {
             self.read_backlog(bus, feed, 0);
         }
     }
 
-    /// The partition responds once messages wait.
+    /// Starts a read, unless one is pending. The partition holds its response until there are messages for the feed.
     fn read_backlog(&mut self, bus: &mut Bus, feed: FeedKey, limit: u32) {
         if let Some(backlog) = self.backlogs.get_mut(&feed).filter(|backlog| backlog.is_owner && backlog.read.is_none())
         {

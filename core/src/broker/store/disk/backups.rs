@@ -1,4 +1,5 @@
-//! Connects a backup's request with the storage thread. Shard 0 admits one backup at a time, whichever shard has its connection.
+//! Passes commands and rows between a client's backup request and this node's storage thread. Shard 0 admits one backup at a time,
+//! whichever shard has the client's connection.
 
 use wrs_storage::protocol::{BackupCommand, BackupError, BackupEvent, Input, Output};
 
@@ -10,7 +11,7 @@ use crate::peer_message::storage::{StorageMessage, StorageNotice};
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Backups {
-    /// The ticket of this shard's request, and who waits for it.
+    /// The ticket of this shard's request, and the client connection that waits for it.
     own: Option<(u64, Tag)>,
     /// On shard 0: the ticket of the node's backup, and whether the storage thread takes part.
     running: Option<(u64, bool)>,

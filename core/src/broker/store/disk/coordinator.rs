@@ -1,6 +1,7 @@
-//! On shard 0: connects this node's storage thread with the control plane.
+//! On shard 0: connects this node's storage thread with the control plane. The storage threads form the *partition*, the Raft group that
+//! stores durable channels. A *founding* records the creation of that group, and a *view* is what a thread is told about the cluster.
 //!
-//! It tells the thread who the members are, records the thread's founding in the control log, tells all nodes and shards who
+//! The coordinator tells the thread who the members are, records the thread's founding in the control log, tells all nodes and shards who
 //! leads, and has the data of deleted channels removed. It does nothing until the first durable channel exists.
 
 use std::time::Duration;
@@ -28,7 +29,7 @@ const REMOVAL_TIME: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Default)]
 pub(super) struct Coordinator {
-    /// The last one that the thread was given.
+    /// The last view that the thread was given.
     view: Option<View>,
     overview: Overview,
     monitor: Monitor,
@@ -66,7 +67,7 @@ impl Coordinator {
         self.view.is_some()
     }
 
-    /// Whether this node has started in a cluster with a partition, and the replica that it has or needs does not vote yet.
+    /// Whether this node has started in a cluster with a partition, and still waits for its replica to become a voter.
     pub(super) fn is_starting(&self, node: u64) -> bool {
         self.ready_as != Some(node)
     }
@@ -87,7 +88,7 @@ impl Coordinator {
         self.check_thread(bus, bytes_max);
     }
 
-    /// Notices when the thread stalls, and when it continues.
+    /// Notices when the thread stops reporting, as on a hanging disk, and when it continues.
     pub(super) fn check_thread(&mut self, bus: &mut Bus, bytes_max: u64) {
         let is_stalled = self.is_started() && self.monitor.check(bus.now, CHECK_INTERVAL, self.overview.local.health);
         if std::mem::replace(&mut self.overview.is_stalled, is_stalled) == is_stalled {
@@ -202,7 +203,7 @@ impl Coordinator {
         self.publish(bus, bytes_max);
     }
 
-    /// Updates the siblings and the metrics.
+    /// Sends the overview to this node's other shards, and updates the metrics.
     fn publish(&self, bus: &mut Bus, bytes_max: u64) {
         for shard in bus.membership().siblings() {
             messages::send_notice(bus, (bus.node_session(), shard), StorageNotice::Overview(self.overview.clone()));

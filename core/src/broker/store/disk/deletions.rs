@@ -1,4 +1,5 @@
-//! Removes the state and the data of deleted channels.
+//! Removes the state and the on-disk data of deleted durable channels. A *tombstone* is the storage key of such a channel. It stays in the
+//! catalogue until the data is gone, which may have to wait until feeds have copied the last messages.
 
 use wrs_storage::protocol::{ChannelKey, Operation};
 

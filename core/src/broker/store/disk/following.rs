@@ -1,4 +1,5 @@
-//! The channels whose new messages the leader sends to this shard.
+//! The durable channels that this shard *follows*: the storage leader pushes their new messages here, for subscribers and webhooks. A read
+//! starts that. Its *ticket* is its request id, which increases with each request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +9,7 @@ use crate::base::id::ChannelId;
 
 #[derive(Debug, Default)]
 pub(super) struct Following {
-    /// With the ticket of the latest read that has asked for them.
+    /// Each channel, with the ticket of the latest read that has asked to follow it.
     channels: BTreeMap<ChannelKey, (ChannelId, u64)>,
     /// The channels whose messages an earlier leader sent here, and whose readers have yet to ask again.
     interrupted: BTreeSet<ChannelId>,
@@ -29,7 +30,7 @@ impl Following {
         self.get(key).filter(|(_, latest)| *latest <= ticket).and_then(|_| self.channels.remove(&key))
     }
 
-    /// The leader has changed.
+    /// Marks all channels as interrupted, because the leader has changed.
     pub(super) fn interrupt(&mut self) {
         self.interrupted.extend(std::mem::take(&mut self.channels).into_values().map(|(channel, _)| channel));
     }

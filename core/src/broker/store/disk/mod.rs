@@ -1,4 +1,4 @@
-//! Disk histories and work queues, whose data is in the partition (`wrs-storage`).
+//! Durable histories and work queues. Their data is in the *partition*, a Raft group of the nodes' storage threads (`wrs-storage`).
 //!
 //! Every shard passes its requests to the partition's leader, and repeats them when that changes.
 //!
@@ -15,7 +15,6 @@
 //! | `monitor` | on shard 0: a stalled storage thread, and the metrics |
 //! | `backups` | the node's one backup, and its requests to the storage thread |
 //! | `messages` | messages between shards, nodes and storage threads |
-//! | `lease_key` | the key that makes leases unguessable |
 //! | `settings_sync` | on shard 0: changed settings, and the groups of quotas |
 //! | `queue_scan` | on shard 0: finds unreported dead letters and the largest queues |
 
@@ -76,7 +75,7 @@ use wildcards::FollowsAll;
 
 /// How often timeouts and the view are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The most live groups that one iteration restarts after a change of the leader.
+/// The most channels whose subscribers one event loop iteration tells to read again after a change of the leader.
 const RESTARTS_PER_ITERATION: usize = 512;
 
 /// A pending write, with what its result needs.
@@ -88,7 +87,7 @@ enum Write {
     Confirm(FeedKey),
     Configure(ChannelId),
     Delete(u64),
-    /// Of tasks that nobody waits for.
+    /// Ends the leases of tasks whose worker has disconnected.
     Release,
     Client(Tag),
 }
@@ -100,7 +99,7 @@ enum Query {
     Page(Read, ChannelKey, bool),
     Sizes(Ticket, Vec<ChannelId>),
     Offsets(ChannelId),
-    /// With the read, unless that is for an earlier log already.
+    /// A webhook's read. The last field allows a retry in the log from before a restore, and is `None` in that retry.
     NextPage(ChannelId, ChannelKey, HookId, Option<StoredWanted>),
     Extent(ChannelId, ShardAddr, Ticket),
     Backlog(FeedKey),
@@ -122,7 +121,7 @@ pub(in crate::broker) struct Disk {
 
     /// On shard 0.
     coordinator: Coordinator,
-    /// On the other shards.
+    /// On the other shards: the copy of the coordinator's overview.
     overview: Overview,
     /// `WRS_MAX_STORAGE`.
     bytes_max: u64,
@@ -130,7 +129,7 @@ pub(in crate::broker) struct Disk {
     last_repeated: u64,
     /// How many requests each adapter's client has pending.
     requests: BTreeMap<Tag, usize>,
-    /// The tickets of the pending takes.
+    /// The tickets of the pending *takes*, which are workers' requests for tasks.
     takes: BTreeSet<(Tag, u64)>,
     following: Following,
     follows_all: FollowsAll,
@@ -139,7 +138,7 @@ pub(in crate::broker) struct Disk {
     backlogs: BoxedMap<FeedKey, Backlog>,
     recoveries: BoxedMap<u64, Tag>,
     backups: Backups,
-    /// The rest of one output of the leader. It is empty between two inputs of the shard.
+    /// The unhandled responses from the leader's last message. This is empty between two inputs of the shard.
     responses: VecDeque<(Leadership, Response)>,
 
     settings_sync: SettingsSync,
@@ -168,7 +167,7 @@ impl Disk {
         &mut self.backups
     }
 
-    /// On shard 0: whether the replica that this starting node has or needs does not vote yet.
+    /// On shard 0: whether this starting node still waits for its replica to become a voter.
     pub(in crate::broker) fn is_starting(&self, node: NodeId) -> bool {
         self.coordinator.is_starting(node.0)
     }
@@ -329,7 +328,7 @@ impl Disk {
         }
     }
 
-    /// The node was evicted.
+    /// Drops all pending requests, because the node was evicted from the cluster.
     pub(super) fn reset(&mut self, bus: &mut Bus) {
         self.session.reset();
         self.coordinator.reset();

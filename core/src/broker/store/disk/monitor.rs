@@ -1,4 +1,4 @@
-//! On shard 0: watches this node's storage thread, and keeps the storage's metrics.
+//! On shard 0: updates the metrics of durable storage, and detects when this node's storage thread is blocked (*stalled*).
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub(super) const STALL_AFTER: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(super) struct Monitor {
     sync_micros: u64,
-    /// The highest counts of records that were reported. A replica that is being opened reports 0.
+    /// The highest reported counts of evicted and skipped records of finished tasks. A replica that is being opened reports 0.
     evicted_records: u64,
     skipped_records: u64,
     /// How long the thread has been silent while this shard ran.

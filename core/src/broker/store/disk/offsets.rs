@@ -1,4 +1,4 @@
-//! The requests of consumers to the partition, which stores their offsets beside the history.
+//! The storage requests for webhooks (*consumers*) on durable channels: reading their next messages, and loading and storing their offsets.
 
 use wrs_storage::protocol::{Blob, Operation, Request};
 

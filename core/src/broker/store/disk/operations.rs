@@ -1,4 +1,5 @@
-//! Builds the partition's operations from the catalogue and from batches.
+//! Builds the write operations for durable channels and work queues from a channel's settings and a published batch. The *partition*, the
+//! Raft group that stores these channels, applies them.
 
 use sha2::{Digest, Sha256};
 use wrs_storage::protocol::{
@@ -95,7 +96,7 @@ pub(super) fn feeds(catalogue: &Catalogue, id: ChannelId) -> Option<stored::Feed
     Some(stored::Feeds { name, keys: feeds.map(|(_, feed)| ChannelKey(feed.key.0)).collect() })
 }
 
-/// The groups of a batch of tasks. A feed's record belongs to the group of its source.
+/// The task groups of a batch. If the queue is a feed, each task's group is the name of its source channel.
 pub(super) fn groups(bus: &Bus, id: ChannelId, frames: &[u8], given: Vec<GroupRun>) -> Option<Vec<GroupRun>> {
     if !bus.catalogue.is(id, |channel| channel.feed.is_some() && channel.queue_features().is_some()) {
         return Some(given).filter(|runs| !runs.is_empty());
@@ -107,7 +108,8 @@ pub(super) fn groups(bus: &Bus, id: ChannelId, frames: &[u8], given: Vec<GroupRu
     Some(runs)
 }
 
-/// A digest of the user and the name of the first task in `frames`. It is stored, so it must never change.
+/// A digest of the user and the name of the first task in `frames`, which decides whether it replaces another task. It is stored, so it
+/// must never change.
 pub(super) fn identity(frames: &[u8]) -> u128 {
     let [user, name, _] = frame::annotated(frames).next().map(|(annotation, ..)| annotation).unwrap_or_default();
     // A name contains no space.
@@ -115,7 +117,7 @@ pub(super) fn identity(frames: &[u8]) -> u128 {
     u128::from_le_bytes(digest.first_chunk().copied().unwrap_or_default())
 }
 
-/// The terms of each task, unless those of the first one describe the whole append.
+/// Each task's delay and replacement identity. `None` if those of the first task apply to the whole append.
 #[inline]
 pub(super) fn mixed_terms(append: &Append, options: &TaskOptions) -> Option<Vec<TaskTerms>> {
     let first = (options.delay_ms, options.replaces);

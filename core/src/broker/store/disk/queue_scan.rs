@@ -1,4 +1,7 @@
-//! On shard 0 of the leader's node: asks the partition which queues have unreported dead letters, and which are the largest.
+//! Scans the work queues periodically, for two purposes: to find dead letters that have yet to be reported to a `deadLetters` channel, and
+//! to choose the largest queues for the per-queue metrics. It runs on shard 0 of the storage leader's node.
+//!
+//! A *pass* visits all durable channels. It is split into *steps*, each with a limited number of channels.
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -23,7 +26,7 @@ const PASS_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct QueueScan {
     pending: usize,
     next_step: Time,
-    /// The last queue that had unreported dead letters, so that all get their turn.
+    /// The last queue that had unreported dead letters, after which the next search continues.
     unreported_after: Option<ChannelKey>,
     next_pass: Time,
     /// The last channel that the current pass has examined.

@@ -1,6 +1,7 @@
-//! Prepares the records of a batch for the durable feeds of its channel, so that the partition can store both in one step.
+//! A fast path for durable feeds. A *feed* is a channel that collects copies (*records*) of other channels' messages. This prepares the
+//! records of a published batch, so that one storage write appends both the batch and its records.
 //!
-//! The other feeds, and those that cannot take the records then, get the messages from the partition's backlog.
+//! The other feeds, and those that cannot take the records then, copy the messages later (see `backlog`).
 
 use bytes::BytesMut;
 use wrs_storage::protocol::{Append, Blob, ChannelKey, Feeds, Message, Record, Records, Target};
@@ -12,7 +13,7 @@ use crate::codec::frame;
 use crate::codec::source::Source;
 use crate::model::feed::FeedKey;
 
-/// The limits of a batch whose records are prepared. A larger one shares the cost of the backlog among its messages.
+/// The limits of a batch whose records are prepared. A larger batch is copied later, which costs little per message.
 const MESSAGES_MAX: usize = 256;
 const BYTES_MAX: u64 = 128 << 10;
 

@@ -1,4 +1,5 @@
-//! Turns appends, reads and the requests of work queues into requests to the leader.
+//! Turns appends, reads and work queue calls on durable channels into requests to the storage leader. A *write* changes stored data, and a
+//! *query* is any other request. Each has a `purpose`, which says what to do with its response.
 
 use std::sync::Arc;
 
@@ -23,7 +24,8 @@ fn sizes_request(bus: &Bus, ticket: u64, channels: &[ChannelId]) -> Request {
 }
 
 impl Disk {
-    /// Only the writes of clients can be refused for their number. The others are few, and nobody would repeat them.
+    /// Queues a write. If too many are pending, a client's write is refused. Internal writes never are: they are few, and nothing would
+    /// retry them.
     pub(super) fn write(&mut self, bus: &mut Bus, channel: ChannelKey, operation: Operation, purpose: Write) {
         if matches!(purpose, Write::Append(_) | Write::Client(_)) && !self.session.has_room_for_write() {
             return self.finish_write(bus, purpose, Err(StorageError::Unavailable));
@@ -51,7 +53,7 @@ impl Disk {
         self.wake_at(bus, bus.now + CHECK_INTERVAL);
     }
 
-    /// Like [`Disk::query`], for a client that can be refused.
+    /// Like [`Disk::query`], but fails the query if too many are pending.
     pub(super) fn try_query(&mut self, bus: &mut Bus, ticket: u64, request: Request, purpose: Query) {
         match self.session.has_room_for_query() {
             true => self.query(bus, ticket, request, purpose),
@@ -126,7 +128,7 @@ impl Disk {
         self.write(bus, key_of(bus, channel), Operation::CloseIfEmpty, Write::Close(ticket, channel));
     }
 
-    /// A read that persists is never refused, because nothing would repeat it.
+    /// A read with `persists` is never refused, because nothing would repeat it.
     pub(in crate::broker::store) fn read(&mut self, bus: &mut Bus, read: Read) {
         let Some((channel, settings)) = operations::channel(bus, read.channel) else { return };
         let (ticket, purpose) = (read.ticket.0, Query::Page(read, channel, false));
@@ -211,7 +213,7 @@ impl Disk {
         self.try_query(bus, ticket, request, Query::Client(tag, channel));
     }
 
-    /// It needs no channel, because a schedule's state outlives its queue.
+    /// Asks for the last run of each schedule. The queue need not exist, because a schedule's state outlives its queue.
     pub(in crate::broker) fn query_last_runs(&mut self, bus: &mut Bus, tag: Tag, schedules: Vec<(ChannelId, String)>) {
         *self.requests.entry(tag).or_default() += 1;
         let ticket = bus.next_ticket().0;

@@ -1,4 +1,5 @@
-//! Turns the leader's responses into events, and into notifications for the clients of work queues.
+//! Turns the storage leader's responses about durable channels into `StoreEvent`s, and into notifications for the clients of work queues.
+//! Each pending request has a `purpose` (a `Write` or a `Query`), which says who gets its result.
 
 use wrs_storage::protocol::{
     ChannelKey, Leadership, Operation, Page as StoredPage, QueueStats, Refusal, Request, Response, Resume, Task,
@@ -20,7 +21,7 @@ use crate::peer_message::{Page, Ticket};
 use crate::telemetry::metrics::{Counter, Limit};
 
 /// Whether a queue must not expire although no client uses it. Unlike other workers, a webhook makes no requests while it waits.
-fn is_held(bus: &Bus, queue: ChannelId, stats: &QueueStats) -> bool {
+fn must_not_expire(bus: &Bus, queue: ChannelId, stats: &QueueStats) -> bool {
     let has_backlog = stats.counts.ready + stats.counts.delayed + stats.counts.leased > 0;
     stats.activity.is_some_and(|activity| activity.is_paused)
         || has_backlog && bus.catalogue.hooks().of(queue).any(|(_, webhook)| !webhook.is_disabled)
@@ -89,7 +90,8 @@ impl Disk {
                 self.respond(bus, tag, StorageResponse::Failed(StorageError::Unavailable));
             }
             Query::Awaited(channel, asked) => bus.report_store(StoreEvent::Awaited(channel, asked, true)),
-            // The channel is released, or a client's request times out. The last two never fail.
+            // Nobody is notified: the channel's webhooks have stopped here, or the client's request times out. `Backlog` and `Watch` never
+            // fail.
             Query::Offsets(_)
             | Query::NextPage(..)
             | Query::Extent(..)
@@ -180,7 +182,7 @@ impl Disk {
         bus.metrics().increase(counter, tasks);
     }
 
-    /// `feeds` has a bit for each target of the write that has stored its records.
+    /// Reports the copies that feeds have stored together with a write. `feeds` has a bit for each target feed that has done so.
     fn report_records(&self, bus: &mut Bus, number: u64, feeds: u64) {
         let Some(operation) = self.session.operation(number) else { return };
         let (Some(append), Some(options)) = (operation.append(), operation.append_options()) else { return };
@@ -280,9 +282,11 @@ impl Disk {
             (Query::Awaited(channel, asked), Response::IsAwaited { is_awaited, .. }) => {
                 StoreEvent::Awaited(channel, asked, is_awaited)
             }
-            (Query::Awaited(queue, asked), Response::QueuesDescribed { queues, .. }) => {
-                StoreEvent::Awaited(queue, asked, queues.first().is_none_or(|(_, stats)| is_held(bus, queue, stats)))
-            }
+            (Query::Awaited(queue, asked), Response::QueuesDescribed { queues, .. }) => StoreEvent::Awaited(
+                queue,
+                asked,
+                queues.first().is_none_or(|(_, stats)| must_not_expire(bus, queue, stats)),
+            ),
             (Query::Tombstone(key), Response::IsAwaited { is_awaited, .. }) => {
                 return self.on_tombstone_checked(bus, key, is_awaited);
             }

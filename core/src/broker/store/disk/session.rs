@@ -1,17 +1,18 @@
-//! A shard's requests to the partition's leader, which are repeated whenever the leader changes.
+//! A shard's pending requests to the leader of the *partition*, the Raft group that stores durable channels. They are repeated whenever the
+//! leader changes. A *write* changes stored data, and a *query* is any other request.
 //!
 //! A write gets its number when it is first sent, and is then kept until its result arrives. One that was never sent can still
 //! be refused, with the guarantee that nothing was written.
 //!
 //! While earlier writes have no result, an append is numbered at once but leaves at the end of the iteration, in one message with
-//! those of all other channels. Any other request takes the waiting appends along, so the leader gets all requests in order.
+//! those of all other channels. Any other request first flushes the waiting appends, so the leader gets all requests in order.
 
 use std::time::Duration;
 
 use wrs_storage::protocol::{ChannelKey, Input, Leadership, LeaseKey, Operation, Request, Response, ShardAddr, Write};
 
 use super::messages;
-use super::turns::Turns;
+use super::turns::FairQueue;
 use super::window::{Window, WriteSize};
 use crate::base::boxed_map::{Boxable, BoxedMap};
 use crate::base::id::NodeSession;
@@ -23,7 +24,7 @@ use crate::broker::bus::{Bus, StoreTimer, Timer};
 const LEADER_WAIT: Duration = Duration::from_secs(5);
 /// A leader that takes this long to respond gets no new writes, and a read gives up.
 const RESPONSE_WAIT: Duration = Duration::from_secs(10);
-/// The most writes that may wait when a client makes another. The same limit applies to other requests.
+/// A client's write is refused while this many are pending. The same limit applies to queries.
 const PENDING_MAX: usize = 1 << 16;
 /// The most writes, counted from the oldest without a result, that the leader is sent.
 const WINDOW_WRITES: u64 = 8_192;
@@ -58,7 +59,7 @@ struct PendingQuery<Q> {
 pub(super) struct Session<W, Q: Boxable> {
     leader: Option<Leadership>,
     /// A write is boxed, because moving it from queue to queue costs more than the allocation.
-    unsent: Turns<Box<PendingWrite<W>>>,
+    unsent: FairQueue<Box<PendingWrite<W>>>,
     writes: SerialMap<u64, Box<PendingWrite<W>>>,
     last_write: u64,
     /// The writes after this number wait for the end of the iteration.
@@ -66,7 +67,7 @@ pub(super) struct Session<W, Q: Boxable> {
     flush_timer: Option<Time>,
     window: Window,
     queries: BoxedMap<u64, PendingQuery<Q>>,
-    /// The cost of the responses for which the leader has no credit yet.
+    /// Flow control: the bytes of received responses that this shard has not yet acknowledged to the leader.
     uncredited: u64,
     /// The last time that was reported to the current leader, in milliseconds since 1970, or 0.
     reported_clock: u64,
@@ -76,7 +77,7 @@ impl<W, Q: Boxable> Default for Session<W, Q> {
     fn default() -> Self {
         Session {
             leader: None,
-            unsent: Turns::default(),
+            unsent: FairQueue::default(),
             writes: SerialMap::default(),
             last_write: 0,
             last_flushed: 0,
@@ -197,7 +198,7 @@ impl<W, Q: Boxable> Session<W, Q> {
         let mut waiting = 0;
         while self.unsent.len() != waiting {
             waiting = self.unsent.len();
-            // Each size can get the last free number.
+            // Alternate which size goes first, so that neither starves when the window has room for only one write.
             let sizes = if self.last_write.is_multiple_of(2) {
                 [WriteSize::Small, WriteSize::Large]
             } else {
@@ -212,7 +213,7 @@ impl<W, Q: Boxable> Session<W, Q> {
     }
 
     fn send_write(&mut self, bus: &mut Bus, mut write: Box<PendingWrite<W>>) {
-        // A lone publisher has nobody to share a message with, and should not pay for the timer.
+        // With no other write pending there is nothing to batch with, so this one is sent without a timer.
         let may_wait = self.writes.len() > 0 && write.operation.append().is_some();
         self.window.on_sent(write.bytes);
         write.since = bus.now;
@@ -274,7 +275,7 @@ impl<W, Q: Boxable> Session<W, Q> {
         send(bus, self.leader, request);
     }
 
-    /// Makes a take stop waiting. Between two leaders, it waits for the next one like any other query.
+    /// Makes a worker's request for tasks (a *take*) stop waiting for them. Without a leader, it stays pending like any other query.
     pub(super) fn cancel_take(&mut self, bus: &mut Bus, ticket: u64) {
         self.flush(bus);
         let Some(query) = self.queries.get_mut(&ticket) else { return };
@@ -312,7 +313,7 @@ impl<W, Q: Boxable> Session<W, Q> {
         expired.into_iter().map(|write| write.purpose).collect()
     }
 
-    /// Removes the other requests that have waited too long, apart from those that `persists`.
+    /// Removes the other requests that have waited too long, unless `persists` returns true for them.
     pub(super) fn expire_queries(&mut self, now: Time, persists: impl Fn(u64, &Q) -> bool) -> Vec<(u64, Q)> {
         let leader = self.leader;
         let is_expired = |ticket: &u64, query: &mut PendingQuery<Q>| {

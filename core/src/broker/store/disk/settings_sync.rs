@@ -1,6 +1,7 @@
-//! On shard 0 of the leader's node: gives the partition the changed settings and the quota groups of durable channels.
+//! Makes sure that the *partition*, the Raft group that stores durable channels, has each channel's current settings and its *quota group*,
+//! by which it enforces a namespace's `maxStorage`. This runs on shard 0 of the leader's node.
 //!
-//! The node that changes a channel does so too, but may fail first. A new leader cannot know what is missing, so it sends everything
+//! The node that changes a channel also sends them, but may fail first. A new leader cannot know what is missing, so it sends everything
 //! again. The partition ignores what it already has.
 
 use std::collections::BTreeSet;

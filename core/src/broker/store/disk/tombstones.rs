@@ -1,8 +1,9 @@
-//! On shard 0 of the leader's node: decides when the data of a channel that has left the catalogue is deleted.
+//! Decides when the on-disk data of a deleted or expired durable channel is removed. Until then, its storage key stays in the catalogue as
+//! a *tombstone*. This runs on shard 0 of the node that leads the *partition*, the Raft group that stores the data.
 //!
-//! A source can expire although messages still wait for a feed, because they delay that only for a limited time. Its data therefore stays
-//! until the feeds have copied it. The partition is asked about that once every node has applied the removal, because no publisher gets a
-//! receipt after that. Only a channel that a client has deleted is purged at once.
+//! A channel can expire before a feed has copied all its messages, because those delay the expiry only for a limited time. Its data
+//! therefore stays until the feeds have copied it. The partition is asked about that once every node has applied the removal, because no
+//! publisher gets a receipt after that. Only a channel that a client has deleted is purged at once.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -42,7 +43,7 @@ pub(super) struct Tombstones {
     expiry: u64,
     /// The keys whose data is gone, until that is proposed to the control plane.
     purged: Vec<u64>,
-    /// The keys of channels that a client has deleted. After a restart they are unknown, and wait like the others.
+    /// The keys of channels that a client has deleted. A restart forgets this set, and these keys then wait for feeds too.
     discarded: BTreeSet<u64>,
     awaited: BoxedMap<u64, Awaited>,
 }

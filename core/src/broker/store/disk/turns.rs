@@ -1,4 +1,6 @@
-//! The writes that wait to be sent. Channels take turns, and each keeps its order.
+//! A shard's writes to durable channels that wait to be sent to the storage leader. Channels are served round-robin, so that a busy one
+//! does not delay the others, and each keeps its order. Small and large writes have separate rotations, because `window` limits them
+//! separately.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,7 +9,7 @@ use wrs_storage::protocol::ChannelKey;
 use super::window::WriteSize;
 
 #[derive(Debug)]
-pub(super) struct Turns<T> {
+pub(super) struct FairQueue<T> {
     /// No queue is empty.
     channels: BTreeMap<ChannelKey, VecDeque<(WriteSize, T)>>,
     /// Each channel is in one of these, by the size of its first write.
@@ -16,13 +18,13 @@ pub(super) struct Turns<T> {
     len: usize,
 }
 
-impl<T> Default for Turns<T> {
+impl<T> Default for FairQueue<T> {
     fn default() -> Self {
-        Turns { channels: BTreeMap::new(), small: VecDeque::new(), large: VecDeque::new(), len: 0 }
+        FairQueue { channels: BTreeMap::new(), small: VecDeque::new(), large: VecDeque::new(), len: 0 }
     }
 }
 
-impl<T> Turns<T> {
+impl<T> FairQueue<T> {
     pub(super) fn len(&self) -> usize {
         self.len
     }
@@ -82,7 +84,7 @@ mod tests {
 
     #[test]
     fn channels_alternate_and_a_small_write_waits_only_for_its_own_channel() {
-        let mut turns = Turns::default();
+        let mut turns = FairQueue::default();
         for (channel, size, write) in
             [(1, Large, 'a'), (1, Large, 'b'), (1, Small, 'c'), (2, Large, 'd'), (3, Small, 'e'), (4, Large, 'f')]
         {

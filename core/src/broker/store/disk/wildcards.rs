@@ -1,6 +1,7 @@
-//! The requests of wildcards to the partition.
+//! The storage requests for wildcard subscriptions that match durable channels. To *watch* a namespace is to receive the new messages of
+//! all its channels. A *snapshot* is the latest message of each matching channel.
 //!
-//! A shard that watches a namespace with durable channels follows all durable histories. Their new messages and the responses to
+//! A shard that watches a namespace with durable channels gets the new messages of all durable histories. These and the responses to
 //! its reads arrive in one sequence, so a snapshot cannot overtake a live message.
 
 use std::collections::BTreeSet;

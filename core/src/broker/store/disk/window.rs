@@ -1,7 +1,7 @@
-//! Limits the bytes of a shard's writes that have no result yet.
+//! Flow control for durable channels: limits the bytes that a shard has sent to the storage leader and that are not confirmed yet.
 //!
-//! The leader applies a shard's writes in order, so a small write waits for all large ones before it. Those are therefore limited to
-//! half of what the partition has confirmed in about the last half second.
+//! The leader applies a shard's writes in order, so a small write waits for all large ones before it. Large writes are therefore limited to
+//! half of what the leader has confirmed in about the last half second.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::base::time::Time;
 const SMALL_BYTES_MAX: usize = 4 << 10;
 /// No write is sent while those of its size have this many bytes.
 const BYTES_MAX: usize = 2 << 20;
-/// The least limit for large writes.
+/// The limit for large writes never falls below this.
 const LARGE_BYTES_MIN: usize = 128 << 10;
 const PERIOD: Duration = Duration::from_millis(250);
 

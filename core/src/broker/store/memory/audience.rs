@@ -1,4 +1,4 @@
-//! Sends a history's committed batches to the shards that have subscribers or matching wildcards.
+//! Sends the committed batches of an in-memory history from its primary shard to the shards that have subscribers or matching wildcards.
 
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
@@ -8,7 +8,7 @@ use crate::broker::history::{HistoryLog, PrimaryState, ShardAddr};
 use crate::peer_message::wildcards::{Matched, Origin};
 use crate::peer_message::{LinkMessage, Live};
 
-/// The shards with a live group, ordered by node. An idle primary has no state, and no such shards.
+/// The shards whose subscribers receive each new message, ordered by node. An idle primary has no state, and no such shards.
 fn followers(primary: Option<&PrimaryState>) -> impl Iterator<Item = ShardAddr> {
     primary.map(|primary| primary.followers.keys()).unwrap_or_default().copied()
 }
@@ -24,7 +24,7 @@ impl<'a> Audience<'a> {
         Audience { channel, wildcards: Recipients::of_channel(bus, channel) }
     }
 
-    /// Whether the windows to all recipients have room for another batch.
+    /// Whether the flow control windows to all recipients have room for another batch.
     pub(super) fn has_room(&self, bus: &Bus, primary: Option<&PrimaryState>) -> bool {
         followers(primary).all(|follower| bus.router.has_room_toward(follower))
             && self.wildcards.as_ref().is_none_or(|(_, recipients)| recipients.full_peer(bus).is_none())

@@ -1,4 +1,5 @@
-//! The messages that wait for one feed in the histories whose primary is this shard.
+//! Supplies a feed with the messages that it has yet to copy from its *sources*: the in-memory histories that it collects, and whose
+//! primary is this shard. Sources with waiting messages are read round-robin.
 //!
 //! The feed takes a committed batch at once. If it has no room, the source is *behind*, and is later read from its log. The
 //! feed's position in a source is stored with the log (see `consumers`), and advances once the feed has the copies.
@@ -23,7 +24,7 @@ use crate::peer_message::{LIST_MAX, Ticket, Wanted};
 
 /// How often replicas get the positions that have advanced. After a failover, what was copied since is copied again.
 const SAVE_INTERVAL: Duration = Duration::from_millis(100);
-/// The most messages of a source that is behind in one turn.
+/// The most messages that are read from one source before the next source is served.
 const TURN_MESSAGES: usize = 256;
 
 #[derive(Debug)]
@@ -32,7 +33,7 @@ pub(in crate::broker::store) struct Backlog {
     /// The sources with messages that the feed has taken, each with the position after them.
     queued: BTreeMap<ChannelId, Cursor>,
     behind: BTreeSet<ChannelId>,
-    /// The source that had the last turn.
+    /// The source that was read last.
     last: Option<ChannelId>,
     /// The sources whose replica has an older position.
     unsaved: BTreeSet<ChannelId>,
@@ -117,7 +118,7 @@ impl Backlog {
         }
     }
 
-    /// Takes a page of the source that is behind and has the next turn.
+    /// Takes a page of the next source that is behind, in round-robin order.
     pub(in crate::broker::store) fn take(&mut self, bus: &Bus, memory: &Memory) -> Option<(ChannelId, Waiting)> {
         for _ in 0..bus.step_size() {
             let after = self.last.map_or(Bound::Unbounded, Bound::Excluded);

@@ -1,4 +1,5 @@
-//! The offsets of a history's consumers, which are its webhooks and its feeds. They are stored and moved with each log.
+//! Stores how far the *consumers* of an in-memory history, its webhooks and feeds, have read. These offsets (for a feed: *positions*) are
+//! replicated and moved with the history's log. A history is *served* once its primary shard has finished the handover.
 //!
 //! A feed gets its position just before the first message after the feed's creation, and the replica gets that position before the
 //! message. Any node that has the message therefore knows that the feed may need it.
@@ -24,7 +25,7 @@ fn of_channel(channel: ChannelId) -> RangeInclusive<(ChannelId, HookId)> {
     (channel, HookId(0))..=(channel, HookId(u64::MAX))
 }
 
-/// Feeds and webhooks have random ids of the same size.
+/// A feed's position shares the table of webhook offsets, because both have random 64-bit ids.
 fn consumer(feed: FeedKey) -> HookId {
     HookId(feed.0)
 }
@@ -85,7 +86,7 @@ impl Memory {
         }
     }
 
-    /// After a change, a webhook may fail for another day. The primary and the replica both apply this.
+    /// An update of a webhook restarts the day of failures after which it is disabled. The primary and the replica both apply this.
     pub(in crate::broker::store) fn forget_failures(&mut self, channel: ChannelId, consumer: HookId) {
         if let Some(consumer_offset) = self.offsets.get_mut(&(channel, consumer)) {
             consumer_offset.failing_since = 0;

@@ -1,4 +1,5 @@
-//! Moves a log to its new primary and replica at the start of an epoch, and drops all other copies.
+//! Rebalances in-memory histories after a node has joined or left, which starts a new *epoch*. Each history's log moves to its new primary
+//! and replica in chunks (*pieces*), and all other copies are dropped. Only then does the primary *serve* requests.
 
 use super::Memory;
 use super::consumers::has_consumers;
@@ -12,7 +13,7 @@ use crate::codec::frame;
 use crate::peer_message::records::RecordsPart;
 use crate::peer_message::{LinkMessage, Piece, Unicast};
 
-/// Sends what a [`Piece`] has no field for. It precedes the first piece.
+/// Sends the log's records of numbered idempotency keys, for which a [`Piece`] has no field. They precede the first piece.
 fn send_records(bus: &mut Bus, to: ShardAddr, channel: ChannelId, keys: &Keys) {
     if bus.members().node_of(to.0).is_some() {
         for part in keys.export_records(bus.now, bus.list_max()) {
@@ -61,7 +62,7 @@ impl Memory {
         true
     }
 
-    /// The primary has a log, and any log contains all committed messages. The replica gets the same one.
+    /// Gives the replica a copy of the primary's log. Any surviving log will do, because each contains all committed messages.
     fn replicate(&mut self, bus: &mut Bus, channel: ChannelId) {
         let Some(end) = self.log(channel).map(HistoryLog::end) else { return };
         let Some(primary) = self.histories.primaries.get_mut(&channel) else { return };
@@ -69,13 +70,13 @@ impl Memory {
             return self.drop_other_logs(bus, channel);
         }
         // The whole log counts as committed once it is served, so the replica must confirm it first.
-        primary.stage = Stage::Giving;
+        primary.stage = Stage::SendingToReplica;
         if let Some(replica) = primary.replica {
             self.send_log(bus, replica, channel);
         }
     }
 
-    /// An old log on another shard could later be mistaken for the newest.
+    /// Tells all other shards to drop their copies, because an old log could later be mistaken for the newest.
     pub(super) fn drop_other_logs(&mut self, bus: &mut Bus, channel: ChannelId) {
         let Some(primary) = self.histories.primaries.get_mut(&channel) else { return };
         let others = primary.others(bus.addr());
@@ -131,7 +132,7 @@ impl Memory {
             match request {
                 LinkMessage::Put { epoch, put, .. } => self.append(bus, channel, epoch, put),
                 LinkMessage::Read { epoch, question, .. } => self.request_page(bus, channel, epoch, question),
-                // It arrives again once the deliveries have started.
+                // Resend the query to this shard, so that it is handled after the webhooks have started.
                 LinkMessage::QueryHooks { .. } => bus.send(request),
                 other => debug_assert!(false, "{other:?} is not a request to a primary"),
             }

@@ -1,4 +1,4 @@
-//! Reads the latest message of each history for the snapshots of wildcards.
+//! Reads the latest message of in-memory histories, for the snapshot with which a wildcard subscription starts.
 
 use super::Memory;
 use crate::base::id::ChannelId;

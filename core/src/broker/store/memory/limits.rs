@@ -1,4 +1,4 @@
-//! Keeps a shard's histories within their limits: expires what is old, and takes part in the node's memory budget.
+//! Keeps a shard's in-memory histories within each channel's `size`, `bytes` and `ttl`, and within the node's `WRS_HISTORY_MEMORY`.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub(super) fn arm_log_expiry(
     }
 }
 
-/// Applies a channel's limits to its committed messages. Returns whether a later iteration continues that.
+/// Applies a channel's limits to its committed messages. Returns whether trimming continues in a later iteration.
 pub(super) fn trim_log(
     bus: &mut Bus,
     channel: ChannelId,
@@ -76,7 +76,7 @@ impl Memory {
         self.record_usage(bus);
     }
 
-    /// At the primary: applies the limits of the channel and of the node. Returns whether a later iteration continues that.
+    /// At the primary: applies the limits of the channel and of the node. Returns whether trimming continues in a later iteration.
     pub(super) fn trim(&mut self, bus: &mut Bus, channel: ChannelId) -> bool {
         let Some(limits) = bus.retention(channel) else { return false };
         let committed = self.histories.primaries.get(&channel).map_or(u64::MAX, |primary| primary.committed);

@@ -1,4 +1,4 @@
-//! Handles the peer messages between publishers, readers, primaries and replicas.
+//! Dispatches the messages between shards about in-memory histories: those of publishers, readers, primaries and replicas.
 
 use wrs_storage::protocol::Size;
 
@@ -14,7 +14,7 @@ use crate::peer_message::feeds::FeedMessage;
 use crate::peer_message::wildcards::WildcardMessage;
 use crate::peer_message::{LinkMessage, Live, PeerId, Ticket, Unicast, WebhookOffset};
 
-/// Shard 0 passes a batch on to its siblings.
+/// Handles a batch of new messages. Shard 0 forwards a batch from another node to the other shards that it lists.
 #[inline]
 fn on_live(bus: &mut Bus, channel: ChannelId, epoch: u64, live: Live) -> LinkMessageOutcome {
     let (here, mut full) = (bus.shard(), None);
@@ -63,7 +63,7 @@ impl Memory {
             LinkMessage::Live { channel, epoch, live } => return on_live(bus, channel, epoch, *live),
             LinkMessage::Unfollow { channel, from, ticket, .. } => self.on_unfollow(channel, from, ticket),
 
-            // A command from before the last seal is void, and so is a response from another epoch.
+            // Ignore a command from before this shard last reported its logs, and a response from another epoch.
             LinkMessage::Fetch { epoch, .. }
             | LinkMessage::Piece { epoch, .. }
             | LinkMessage::Replicate { epoch, .. }

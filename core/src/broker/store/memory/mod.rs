@@ -1,4 +1,5 @@
-//! The histories for which this shard is the primary or the replica.
+//! The store of in-memory histories. Each has a log on its *primary* shard, which orders the messages, and on a *replica* on another node.
+//! A change of the live nodes starts a new *epoch*, in which the logs may move.
 //!
 //! Three rules keep acknowledged messages from being lost or duplicated:
 //! - A primary serves a history only when its replica has the same log and no other shard has one.
@@ -45,7 +46,7 @@ pub(in crate::broker::store) struct Memory {
     /// The offsets of consumers, which are stored and moved with each log.
     offsets: BoxedMap<(ChannelId, HookId), ConsumerOffset>,
     retry_afters: RetryAfters,
-    /// The records of the logs whose first piece is still to come.
+    /// The deduplication state that has arrived ahead of the first chunk of a log transfer.
     arriving_records: BoxedMap<ChannelId, Keys>,
     /// This shard's part in the node's memory budget.
     budget: Budget,
@@ -56,7 +57,7 @@ pub(in crate::broker::store) struct Memory {
     cluster: ClusterReplication,
     /// Deleted feeds whose positions are being removed, each with the last source that was visited.
     deleted_feeds: VecDeque<(FeedKey, Option<ChannelId>)>,
-    /// For the loss of latest values.
+    /// Limits the warnings that eviction has removed a channel's latest message.
     eviction_log: Throttle<1, 60>,
     timer: Option<Time>,
 }
@@ -125,7 +126,8 @@ impl Memory {
 
     /// Starts a history if necessary. Returns the queue for its requests while it is not served yet.
     ///
-    /// Queued requests are credited at once, because the log may have to come the other way. Their senders have their own limits.
+    /// Queued requests return their flow control credit at once, because the log may have to come from their sender. Their senders have
+    /// their own limits.
     fn request_queue(&mut self, bus: &mut Bus, channel: ChannelId) -> Option<&mut Vec<LinkMessage>> {
         if self.histories.primaries.get(&channel).is_some_and(|primary| primary.is_open()) {
             return None;

@@ -1,4 +1,5 @@
-//! Serves reads of a history at its primary, with flow control.
+//! Serves reads of an in-memory history at its primary shard, with flow control. A *page* is the response to one read. A *hop* is the local
+//! shard or the node through which it reaches the reader, and each hop has a flow control *window*.
 //!
 //! A page is copied out of the log only when the window to the reader's shard has room, and within the iteration's
 //! [`Allowance`]. Other requests wait here, at most one for each reader. Next hops are served round-robin, and so are the channels
@@ -30,7 +31,7 @@ pub(super) struct PageRequests {
     allowance: Allowance,
     /// Each request with the epoch in which it was made.
     waiting: BTreeMap<(Lane, Ticket), (u64, Box<Question>)>,
-    /// The lanes with requests, by their next hop, in the order of their turns. A full window is skipped with all its lanes.
+    /// The lanes with requests, by their next hop, in round-robin order. A hop whose window is full is skipped.
     turns: VecDeque<(Option<PeerId>, VecDeque<Lane>)>,
     timer: Option<Time>,
 }

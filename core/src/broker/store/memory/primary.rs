@@ -1,4 +1,5 @@
-//! Appends messages to a log, replicates them, and commits them.
+//! The publish path of an in-memory history. The *primary* shard appends a batch to its log and sends it to the *replica* on another node.
+//! Once the replica has it, the batch is *committed*: delivered to subscribers and confirmed to the publisher.
 
 use wrs_storage::protocol::Verdict;
 
@@ -60,7 +61,7 @@ impl Memory {
 
     /// Handles `LinkMessage::Put`.
     pub(in crate::broker::store) fn append(&mut self, bus: &mut Bus, channel: ChannelId, epoch: u64, put: Box<Put>) {
-        // The first message of a history needs a second attempt.
+        // The fast path for a single node. It loops because a history's first message must start the history and then try again.
         while bus.members().live_sessions().nth(1).is_none() && !has_consumers(bus, channel) {
             if self.commit_directly(bus, channel, &put).is_some() {
                 return;
@@ -72,7 +73,8 @@ impl Memory {
         if let Some(queue) = self.request_queue(bus, channel) {
             return queue.push(LinkMessage::Put { channel, epoch, put });
         }
-        // This includes a batch that is sent again, because it may have been stored and not delivered.
+        // The first batch of an epoch wakes the shards with subscribers. A resent batch does too, because it may be stored but not
+        // delivered.
         if bus.members().live_count() > 1 && self.histories.set_readers_woken(channel, true) {
             bus.send_to_shard(FIRST_SHARD, NodeCommand::FirstBatch(channel));
         }
@@ -96,7 +98,7 @@ impl Memory {
             Verdict::PartlyKnown => return bus.send(reply(refusal())),
             Verdict::Unknown => return bus.send(reply(outcome_unknown())),
             Verdict::New if !is_closed => {}
-            // The end can still be lost in a failover, and the stream is then open.
+            // The stream's end is not committed yet. A failover could lose it and reopen the stream, so the batch waits.
             Verdict::New if primary.committed < before.offset => {
                 return primary.waiting.push(LinkMessage::Put { channel, epoch, put });
             }
@@ -158,7 +160,7 @@ impl Memory {
     pub(in crate::broker::store) fn on_replicated(&mut self, bus: &mut Bus, channel: ChannelId, end: Cursor) {
         let Some(primary) = self.histories.primaries.get_mut(&channel) else { return };
         match primary.stage {
-            Stage::Giving => self.drop_other_logs(bus, channel),
+            Stage::SendingToReplica => self.drop_other_logs(bus, channel),
             Stage::Open => {
                 primary.copied = primary.copied.max(end.offset);
                 self.commit(bus, channel);
@@ -171,7 +173,7 @@ impl Memory {
     pub(super) fn commit(&mut self, bus: &mut Bus, channel: ChannelId) {
         let audience = Audience::of(bus, channel);
         while let Some(primary) = self.histories.primaries.get_mut(&channel)
-            && primary.has_copied()
+            && primary.replica_has_next_batch()
         {
             if !audience.has_room(bus, Some(primary)) {
                 self.histories.stalled.insert(channel);

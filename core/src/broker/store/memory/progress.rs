@@ -1,9 +1,10 @@
-//! Starts the histories of a new epoch in bounded steps, and reports when they are replicated and how much memory they use.
+//! Paces the *handover* of in-memory histories to their new primaries and replicas after a node has joined or left. It also reports to
+//! shard 0 when they are all replicated, and how much memory they use.
 //!
 //! A history that a client asks for is started out of order.
 //!
-//! The window is small, so that the handover delays few messages. But other work has no such limit, and the handover waits behind it in
-//! every inbox. So the handover also has a minimum rate, for which it exceeds its window.
+//! The *window*, the number of concurrent handovers, is small, so that the handover delays few messages. But other work has no such limit,
+//! and the handover waits behind it in every inbox. So the handover also has a minimum rate, for which it exceeds its window.
 
 use super::Memory;
 use crate::base::allowance::next_iteration;
@@ -16,7 +17,7 @@ use crate::peer_message::HistoryNotice;
 
 /// The most histories that one shard moves beyond its window.
 const BEYOND_WINDOW_MAX: usize = 512;
-/// The most bytes of them for the node. Where a link limits the handover, more would only delay other messages.
+/// The most bytes of those histories for the whole node. Where a link limits the handover, more would only delay other messages.
 const BEYOND_WINDOW_BYTES_MAX: usize = 1 << 20;
 
 impl Memory {

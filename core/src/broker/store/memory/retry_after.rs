@@ -1,4 +1,4 @@
-//! The waits that webhook endpoints have asked for with `Retry-After`.
+//! The delays that webhook endpoints have asked for with `Retry-After`, for channels with an in-memory history.
 //!
 //! They are stored and moved with a log, like the webhooks' offsets, so that a new primary keeps them. The encoding of `ConsumerOffset` has no
 //! field for them, so they have a message of their own.

@@ -1,6 +1,7 @@
-//! The messages of shared sources that wait for a feed, on the shard of each node that writes the feed's records.
+//! Supplies a feed with the messages that it has yet to copy from its source channels in Redis. Each copy is a *record*. One shard of each
+//! node writes a feed's records. The *link* is the node's connection to Redis.
 //!
-//! While the node owns the feed, the link sends pages of them, within its window. The shard reports each page that the feed confirms.
+//! While the node owns the feed, the link sends pages of messages, with flow control. The shard reports each page that the feed confirms.
 
 use std::collections::VecDeque;
 

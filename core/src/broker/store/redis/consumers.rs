@@ -1,7 +1,7 @@
-//! The requests of consumers to Redis, and which relay runs them.
+//! Webhooks (*consumers*) on channels that several relays share through Redis: which relay delivers them, and their offsets (*positions*).
 //!
-//! The leases select a channel's owner, where the channel's directory shard claims the positions. A later claim stops an earlier
-//! owner at its next position. The owner also stores each consumer's status, so that any relay can report it.
+//! The relays' leases in Redis select a channel's owner. One of its shards *claims* the positions. A later claim stops an earlier
+//! owner when that next stores a position. The owner also stores each consumer's status, so that any relay can report it.
 
 use std::time::Duration;
 
@@ -119,8 +119,8 @@ impl Redis {
             && name.is_some_and(|name| leases.webhook_owner(name.as_str()) == leases.own())
     }
 
-    /// The lease was renewed. If this shard may have gained or lost channels, it returns whether another node may have run all
-    /// of them meanwhile.
+    /// Call this after a lease renewal. Returns `None` unless this shard may have gained or lost channels. `Some(true)` means that other
+    /// nodes may have delivered all of them meanwhile.
     pub(in crate::broker::store) fn review_role(&mut self, bus: &Bus) -> Option<bool> {
         let consumers = &mut self.consumers;
         let leases = bus.leases();
@@ -141,7 +141,7 @@ impl Redis {
         (std::mem::take(&mut consumers.has_lost_claim) || has_changed).then_some(is_new_term)
     }
 
-    /// A relay that is configured not to deliver owns webhooks only if no relay is.
+    /// Warns if this owner lacks `WRS_HOOKS`. Such a relay owns webhooks only if all relays lack it.
     pub(in crate::broker::store) fn warn_without_webhooks(bus: &mut Bus, channel: ChannelId) {
         if let Some(name) = bus.catalogue.name_of(channel).filter(|_| !bus.config.hooks) {
             let reason = format!("the webhooks of {name} are not delivered, because every relay lacks WRS_HOOKS=true");
@@ -195,7 +195,7 @@ impl Redis {
         send(bus, claim.channel, PositionRequest::Remove(claim, consumer));
     }
 
-    /// The end is read after the positions, so that none is beyond it.
+    /// Reads the webhooks' positions and the history's range. The range is read second, so that no position is beyond its end.
     pub(in crate::broker::store) fn query_extent(
         &mut self,
         bus: &mut Bus,

@@ -1,5 +1,6 @@
-//! On shard 0: makes the catalogue's shared feeds and their webhooks, and those of other shared channels, equal to the engine's
-//! definitions. It proposes ordinary commands, one at a time for each name.
+//! On shard 0: applies the feeds and webhooks that any relay has created on shared channels to this relay's catalogue. The *engine* (Redis)
+//! holds a *definition* for each such channel name. This compares each with the catalogue, and proposes ordinary commands until they are
+//! equal, one at a time for each name.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,7 +29,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The pause before a name is compared again that cannot be applied, or that another node of this cluster has changed. That
 /// node may know a newer definition.
 const REVIEW_DELAY: Duration = Duration::from_secs(1);
-/// The requesting node has given up by then.
+/// How long another node's request waits for a revision. That node has given up by then.
 const REQUEST_WAIT: Duration = Duration::from_secs(15);
 
 /// What makes the catalogue's entry of a name equal to its definition.

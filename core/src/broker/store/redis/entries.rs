@@ -1,4 +1,4 @@
-//! On shard 0: keeps the entries of shared channels equal to their namespaces.
+//! On shard 0: applies a namespace's settings to the catalogue *entries* of its *shared* channels, whose history is in Redis.
 //!
 //! A shared channel has no settings of its own, or its behaviour would depend on when each relay first used it. After a reload, a
 //! pass in bounded steps proposes an ordinary update for each entry that differs, so presence and timers adapt as after a `PATCH`.
@@ -41,7 +41,7 @@ fn updated(namespaces: &Namespaces, old: &Channel) -> Option<Channel> {
     (!new.differences(old, usize::MAX).is_empty()).then_some(new)
 }
 
-/// Tells the link the limits of the shared namespaces, because it also trims histories that have no entry.
+/// Tells the node's Redis link the limits of the shared namespaces, because it also trims histories that have no entry.
 pub(in crate::broker) fn announce_retentions(bus: &mut Bus, namespaces: &Namespaces) {
     if !bus.is_first_shard() || bus.config.engine.is_none() {
         return;

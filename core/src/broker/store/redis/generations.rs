@@ -1,4 +1,5 @@
-//! Continues readers and webhooks after a shared history has started a generation.
+//! Lets subscribers and webhooks continue after a Redis failover. A failover can lose the newest messages, so the history continues under a
+//! new log id, as a new *generation*. The *engine* is Redis or Valkey.
 //!
 //! The engine treats the cursor of an earlier generation like any other unknown one, and lists the generations with each page.
 //! A reader gets that page, and its translated cursor. A webhook gets the rest of its generation under the old log id, and then a gap.
@@ -19,7 +20,7 @@ use crate::peer_message::engine::SharedPage;
 /// The most generations of a channel that a shard remembers. The engine lists half as many.
 const PARENTS_MAX: usize = 16;
 
-/// The cursor that a page has reset.
+/// The reader's cursor, if the store did not recognize it and reported a gap of unknown size.
 fn reset_cursor(since: Since, page: &Page) -> Option<Cursor> {
     match since {
         Since::Cursor(cursor) if page.resume == Resume::Gap(None) => Some(convert::stored_cursor(cursor)),
@@ -34,7 +35,7 @@ pub(super) fn translated_cursor(since: Since, page: &SharedPage) -> Option<Curso
     Some(Cursor { offset: offset.max(page.contents.first.saturating_sub(1)), ..page.contents.end })
 }
 
-/// What a webhook's read has led to.
+/// The result of a webhook's read: a page to deliver, or another read.
 #[derive(Debug)]
 pub(super) enum Next {
     Page(Page),

@@ -1,4 +1,5 @@
-//! Shared histories, which are in Redis or Valkey: passes requests to the node's link, and its responses back.
+//! The store of *shared* histories, which several relays use through the *engine* (Redis or Valkey). It passes a shard's requests to the
+//! *link*, the node's connection to the engine, and turns the responses into events. To *follow* a channel is to receive its new messages.
 //!
 //! The link responds to every request once, and has all timeouts. No write is repeated.
 
@@ -39,7 +40,8 @@ use crate::webhook::HookId;
 
 /// The most writes of one shard that may wait. The same limit applies to reads.
 const PENDING_MAX: usize = 1 << 16;
-/// The most of those reads that one account may have. A read stays after its client has left, so connections do not limit them.
+/// The most of those reads that one account (a user or an address) may have. A read stays after its client has left, so connections do not
+/// limit them.
 const READS_PER_ACCOUNT: usize = PENDING_MAX / 8;
 /// An engine that has opened nothing for this long is unavailable rather than busy.
 const OPEN_SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -51,7 +53,7 @@ enum Purpose {
     Consumer(HookId),
     /// A consumer in an earlier generation, with what it has asked for and that generation's log id.
     OldMessages(HookId, Wanted, u64),
-    /// The query of a shard, with what it has read so far.
+    /// A shard's query for the status of webhooks, with the positions that were already read.
     Extent(ShardAddr, Ticket, BoxedMap<HookId, Progress>),
 }
 
@@ -128,7 +130,8 @@ impl Redis {
             return finish_append(bus, pending, Err(StorageError::EngineUnavailable));
         };
         let account = bus.common.quotas.account(batch.from.serial);
-        // A recheck that this node has missed may have withdrawn the user's right. The API token and feeds have no account.
+        // This node may have missed a recheck of authorizations that has withdrawn the user's right. The API token and feeds have no
+        // account.
         if account.is_some() && bus.is_withheld(history.name.namespace()) {
             return finish_append(bus, pending, Err(StorageError::RelayWithoutLease));
         }
@@ -223,7 +226,7 @@ impl Redis {
         }
     }
 
-    /// The node was evicted. The pending reads stay, so that a page which follows is undone.
+    /// The node was evicted. The pending reads stay, so that a channel which one of them starts to follow can be unfollowed.
     pub(super) fn reset(&mut self, bus: &mut Bus) {
         self.remove_feeds(bus);
         for Followed { name, id, .. } in std::mem::take(&mut self.followed).into_values() {

@@ -1,4 +1,5 @@
-//! The occupancy of a shared feed, which is a row set in the engine. The engine also writes the records of its changes.
+//! Stores a shared feed's *occupancy* in Redis (the *engine*): which of its source channels have subscribers, and which users those are. It
+//! is a *row set*, a sorted set that all relays write to. The engine also appends a record to the feed for each change.
 //!
 //! A shard has one row for each source and user that it has subscribers of. `redis/rows/occupancy.lua` describes its key and value.
 

@@ -1,7 +1,8 @@
-//! The requests of wildcards to Redis.
+//! Wildcard subscriptions on channels in Redis. A shard *watches* a namespace to get the new messages of all its channels, and reads a
+//! *snapshot* of their latest messages. The *link* is the node's connection to Redis.
 //!
-//! A relay has no entry for most shared channels, so these use names. The link sends the values of snapshots and the new messages in
-//! the order in which Redis has produced them.
+//! Most shared channels are not in a relay's catalogue, so requests use names. The link sends the values of snapshots and the new messages
+//! in the order in which Redis has produced them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ enum Watch {
     /// With the id of the request to the link.
     Requested(u64),
     Started(u64),
-    /// The watch has been stopped, because the node may have missed a recheck.
+    /// The watch has been stopped, because the node may have missed a recheck that has withdrawn a subscriber's rights.
     Withheld,
 }
 
@@ -51,7 +52,7 @@ impl Watches {
             .then(|| (Content::Watch(WatchRequest::Namespaces(new.keys().cloned().collect())), changed))
     }
 
-    /// Whether Redis has the names of a namespace.
+    /// Whether a namespace is shared and has wildcards, so that its channel names are listed from Redis.
     pub(in crate::broker::store) fn has_names_of(&self, namespace: &str) -> bool {
         self.namespaces.contains_key(namespace)
     }

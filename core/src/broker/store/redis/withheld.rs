@@ -1,4 +1,5 @@
-//! Holds back the histories of namespaces with `authorize` while the node may have missed a recheck.
+//! Suspends (*withholds*) delivery from Redis while users' rights may be out of date. In a namespace with `authorize`, the backend can
+//! request a *recheck* of those rights. A node whose lease in Redis has lapsed may have missed one, so it must recheck before it delivers.
 //!
 //! No message is kept here. The channel is no longer followed, and its subscribers later read again from their cursors.
 
