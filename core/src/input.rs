@@ -23,7 +23,7 @@ pub enum Input<'a> {
         from: IpAddr,
     },
     /// Like `Opened`, for a socket that has taken one of the last
-    /// [`OPEN_FILES_FOR_OVERFLOW`](crate::settings::OPEN_FILES_FOR_VISITORS) file descriptors. It gets one response and is
+    /// [`OPEN_FILES_FOR_OVERFLOW`](crate::settings::OPEN_FILES_FOR_OVERFLOW) file descriptors. It gets one response and is
     /// closed.
     OpenedLast {
         /// The socket.

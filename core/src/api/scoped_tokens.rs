@@ -111,7 +111,7 @@ impl Response {
     /// 200 with the scoped tokens of a channel.
     pub(crate) fn scoped_tokens<'p>(tokens: impl Iterator<Item = &'p ScopedToken>, millis: u64) -> Response {
         let shown: Vec<TokenObject> = tokens
-            .filter(|scoped_token| !scoped_token.is_over(millis))
+            .filter(|scoped_token| !scoped_token.has_expired(millis))
             .map(|scoped_token| TokenObject::of(scoped_token, millis))
             .collect();
         Response::data("Success: the channel's scoped tokens.", &shown)

@@ -125,7 +125,7 @@ impl<'p> Route<'p> {
         let authorization = head.headers.first(FieldName::Authorization).unwrap_or_default();
         let hash =
             digest(&[b"sockjs ", self.target(head).as_bytes(), b"\n", authorization, b"\n", self.session.as_bytes()]);
-        ChannelId::named(hash.to_le_bytes().first_chunk().copied().unwrap_or_default())
+        ChannelId::of_hash(hash.to_le_bytes().first_chunk().copied().unwrap_or_default())
     }
 
     /// Reads the body of `xhr_send` or `jsonp_send`.

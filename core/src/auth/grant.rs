@@ -178,7 +178,7 @@ impl Grant {
         let mut has_expired = false;
         let mut found: Option<&ScopedToken> = None;
         for token in scoped.of(channel).filter(|token| is_given(&token.token)) {
-            if token.is_over(millis) {
+            if token.has_expired(millis) {
                 has_expired = true;
             } else if found.is_none_or(|found| !found.permissions.includes(wanted)) {
                 found = Some(token);

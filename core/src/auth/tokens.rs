@@ -40,7 +40,7 @@ impl Permissions {
 
 /// The restriction of a client that lacks full access to its channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Only {
+pub(crate) enum Restriction {
     /// The client can only receive.
     Receives,
     /// The client can only publish.
@@ -49,11 +49,11 @@ pub(crate) enum Only {
 
 impl Permissions {
     /// Returns the restriction, or `None` for full access.
-    pub(crate) fn only(self) -> Option<Only> {
+    pub(crate) fn only(self) -> Option<Restriction> {
         match self {
             Permissions { receive: true, send: true } => None,
-            Permissions { receive: true, .. } => Some(Only::Receives),
-            Permissions { .. } => Some(Only::Sends),
+            Permissions { receive: true, .. } => Some(Restriction::Receives),
+            Permissions { .. } => Some(Restriction::Sends),
         }
     }
 }
@@ -92,7 +92,7 @@ pub(crate) struct ScopedToken {
 
 impl ScopedToken {
     /// Returns whether the token has expired at the given Unix time in milliseconds.
-    pub(crate) fn is_over(&self, millis: u64) -> bool {
+    pub(crate) fn has_expired(&self, millis: u64) -> bool {
         self.until.is_some_and(|until| until <= millis)
     }
 }
@@ -131,7 +131,7 @@ impl ScopedTokens {
 
     /// Adds a token, after removing the channel's tokens that have expired at `millis`.
     pub(crate) fn add(&mut self, channel: ChannelId, token: ScopedToken, millis: u64) -> Result<(), Full> {
-        if self.remove_if(channel, |token| token.is_over(millis)) >= SCOPED_TOKENS_MAX {
+        if self.remove_if(channel, |token| token.has_expired(millis)) >= SCOPED_TOKENS_MAX {
             return Err(Full);
         }
         self.tokens.insert((channel, token.id), token);

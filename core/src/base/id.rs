@@ -10,15 +10,15 @@ use std::fmt;
 #[repr(Rust, packed(8))]
 pub struct ChannelId(u128);
 
-/// The prefix of named channels' ids. It lets a shard allocate state for a channel that it has not seen before.
-const NAMED: u128 = 0x6E61_6D65 << 96;
+/// The prefix of ephemeral channels' ids. It lets a shard allocate state for a channel that it has not seen before.
+const HASHED: u128 = 0x6E61_6D65 << 96;
 
 impl ChannelId {
     /// The maximum number of digits per group. Two such groups fill 128 bits.
     pub const GROUP_DIGITS_MAX: usize = 16;
 
     /// Stands for the channel of a client that has none. It has the prefix of named channels, and is the hash of no name.
-    pub(crate) const NONE: ChannelId = ChannelId(NAMED);
+    pub(crate) const NONE: ChannelId = ChannelId(HASHED);
 
     /// Creates an id from the low `2 * group` hexadecimal digits of `bits`.
     pub fn from_bits(bits: u128, group: usize) -> Self {
@@ -26,16 +26,16 @@ impl ChannelId {
         ChannelId(if digits >= 32 { bits } else { bits & ((1u128 << (4 * digits)) - 1) })
     }
 
-    /// Creates the id of a named channel, which exists on first use and is not in the catalogue.
-    pub fn named(hash: [u8; 12]) -> Self {
+    /// Creates the id of an ephemeral channel, such as one of Pusher, from the hash of its name. It is not in the catalogue.
+    pub fn of_hash(hash: [u8; 12]) -> Self {
         let low = hash.iter().fold(0, |bits, byte| (bits << 8) | u128::from(*byte));
-        ChannelId(NAMED | low)
+        ChannelId(HASHED | low)
     }
 
-    /// Returns whether the id could come from [`ChannelId::named`]. So could one in four billion random 32-digit ids,
+    /// Returns whether the id could come from [`ChannelId::of_hash`]. So could one in four billion random 32-digit ids,
     /// so check the catalogue first.
-    pub fn is_named(self) -> bool {
-        self.0 >> 96 == NAMED >> 96
+    pub fn is_hashed(self) -> bool {
+        self.0 >> 96 == HASHED >> 96
     }
 
     /// Returns the numeric value.

@@ -19,7 +19,7 @@ use super::*;
 use crate::auth::admission::TokenHash;
 use crate::auth::grant::Grant;
 use crate::auth::identity::Identity;
-use crate::auth::tokens::{Only, Permissions};
+use crate::auth::tokens::{Permissions, Restriction};
 use crate::base::cursor::Since;
 use crate::base::id::{ConnId, NodeId, NodeSession, ShardId};
 use crate::base::lookup_map::HashKey;
@@ -264,7 +264,7 @@ fn an_adapter_gets_its_echo_and_a_client_that_may_only_receive_is_refused() {
     };
     assert_eq!(messages(&publish(None)), [b"hi"]);
     assert!(
-        matches!(publish(Some(Only::Receives))[..], [Notification::Refused(error)] if error == PublishError::MayNotSend)
+        matches!(publish(Some(Restriction::Receives))[..], [Notification::Refused(error)] if error == PublishError::MayNotSend)
     );
 }
 

@@ -198,8 +198,8 @@ impl Config {
     }
 
     /// How long after its lease has ended a node closes its clients.
-    pub fn out_after(&self) -> Duration {
-        self.to_internal().out_after()
+    pub fn self_eviction_delay(&self) -> Duration {
+        self.to_internal().self_eviction_delay()
     }
 
     /// Whether anyone who can reach this machine may use the API.

@@ -162,7 +162,7 @@ impl Cluster {
     /// disk need not wait for a new leader, so its session ends earlier.
     pub(super) fn session_deadline(&self) -> Option<Time> {
         let at = self.lease.session_deadline(&self.timeouts)?;
-        let denied = self.disk_health.failure.as_ref().filter(|_| self.leadership.is_none() && self.can_send());
+        let denied = self.disk_health.failure.as_ref().filter(|_| self.leadership.is_none() && self.reaches_leader());
         Some(denied.map_or(at, |failure| at.min((failure.since + self.timeouts.lease).max(self.lease.until()))))
     }
 

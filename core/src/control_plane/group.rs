@@ -301,7 +301,7 @@ impl Cluster {
     }
 
     /// Whether this node is the leader, or has a link to it.
-    pub(super) fn can_send(&self) -> bool {
+    pub(super) fn reaches_leader(&self) -> bool {
         self.leader.is_some_and(|leader| leader == self.me.node || self.links.reaches(leader))
     }
 
@@ -317,7 +317,7 @@ impl Cluster {
 
     /// Whether this node has unsent changes that the leader would accept now.
     pub(super) fn has_changes_to_send(&self) -> bool {
-        self.proposals.has_unsent() && self.can_send() && self.leader_accepts_changes()
+        self.proposals.has_unsent() && self.reaches_leader() && self.leader_accepts_changes()
     }
 
     /// Sends this node's changes to the leader.

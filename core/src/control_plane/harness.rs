@@ -567,7 +567,7 @@ impl Sim {
                 let peer = self.nodes.get_mut(&n).unwrap();
                 peer.ended_sessions += 1;
                 peer.closed_sessions += u64::from(!peer.has_stalled_shard);
-                peer.cluster.fallen(now, peer.closed_sessions);
+                peer.cluster.on_clients_closed(now, peer.closed_sessions);
             }
             Directive::Response { ticket, result } => {
                 let twice = self.nodes.get_mut(&n).unwrap().responses.insert(ticket.0, result);

@@ -65,7 +65,7 @@ impl Timeouts {
             lease,
             reconnect,
             silence_max,
-            self_eviction: config.out_after(),
+            self_eviction: config.self_eviction_delay(),
             // A change can wait for an election, or for the eviction of a silent node.
             change: (config.election_timeout_max + Duration::from_secs(2)).max(silence_max + GRACE),
             disk: config.election_timeout_min * 3 / 8,

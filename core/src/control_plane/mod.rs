@@ -357,7 +357,7 @@ impl Cluster {
     /// Handles a new link to another session, whichever side initiated it.
     pub(crate) fn link_up(&mut self, now: Time, session: NodeSession, introduction: &Introduction, from: SocketAddr) {
         self.advance(now);
-        if !self.can_send() && self.members.node_of(session).is_some() {
+        if !self.reaches_leader() && self.members.node_of(session).is_some() {
             // This node may have been the one that was cut off, so its other links get their full time to follow.
             // After a long outage, the dials that were started during it may have to time out first.
             self.links.restart_missing(if self.lease.is_lost() { now + self.config.dial_timeout } else { now });
@@ -400,7 +400,7 @@ impl Cluster {
     }
 
     /// Records that a different node now responds at the address of `session`, which this node was trying to link with.
-    pub(crate) fn succeeded(&mut self, now: Time, session: NodeSession, introduction: &Introduction) {
+    pub(crate) fn on_address_taken_over(&mut self, now: Time, session: NodeSession, introduction: &Introduction) {
         self.advance(now);
         let at = self.members.iter().find(|(_, member)| member.session == Some(session));
         if let Some(address) = at.map(|(_, member)| member.address.clone()) {
@@ -502,7 +502,7 @@ impl Cluster {
         let waits = self.schedule.is_dirty() || busy || !self.is_alone();
         let next_tick = self.schedule.next_tick();
         let tick = if waits { Some(next_tick) } else { self.bootstrap.next_probe().map(|at| at.max(next_tick)) };
-        let follows = self.leader.is_some_and(|leader| leader != self.me.node && self.can_send());
+        let follows = self.leader.is_some_and(|leader| leader != self.me.node && self.reaches_leader());
         let alive = (follows && !self.ended_sessions.is_closing_clients()).then_some(self.next_heartbeat);
         let slice = self.snapshots.is_building().then_some(self.now);
         let disk = self.disk_deadline().map(|at| at.max(next_tick));
@@ -604,7 +604,7 @@ impl Cluster {
     /// Makes the shards close their clients after a long time without a lease, and ends the session if no lease can be expected.
     fn check_session(&mut self) {
         // The shards of a leaving node have no lease whose expiry they could watch.
-        if !self.can_send() && !self.departures.is_leaving() {
+        if !self.reaches_leader() && !self.departures.is_leaving() {
             self.lease.note_no_leader(self.now);
         }
         if self.session_deadline().is_some_and(|at| self.now >= at) {
@@ -686,7 +686,7 @@ impl Cluster {
 
     /// Records that every shard has closed the clients of this node's first `count` sessions. Each `Directive::Out` ends
     /// one session.
-    pub(crate) fn fallen(&mut self, now: Time, count: u64) {
+    pub(crate) fn on_clients_closed(&mut self, now: Time, count: u64) {
         self.advance(now);
         self.ended_sessions.note_closed(count);
         self.tick_soon();

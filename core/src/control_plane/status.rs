@@ -79,7 +79,7 @@ impl Cluster {
     /// Whether this node is in contact with a leader, so that its view of the other nodes is current. A learner never
     /// forgets its last leader, so this also requires a link to the leader or a valid lease.
     pub(crate) fn is_led(&self) -> bool {
-        self.leader.is_some() && (self.can_send() || self.lease.holds(self.now))
+        self.leader.is_some() && (self.reaches_leader() || self.lease.holds(self.now))
     }
 
     /// Logs why this node is not ready, after a short delay and then periodically. Also logs when it becomes ready.

@@ -1,6 +1,6 @@
 //! Operator requests to the cluster and their results.
 //!
-//! [`rest`](crate::api) maps these types to HTTP and the control plane executes them, so neither depends on the other.
+//! [`api`](crate::api) maps these types to HTTP and the control plane executes them, so neither depends on the other.
 
 use std::fmt;
 

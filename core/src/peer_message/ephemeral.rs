@@ -25,11 +25,11 @@ pub(crate) enum EphemeralBroadcast {
     /// Closes the connections that are subscribed to a user's channel. Only 0.10 sends it, together with `Unicast::TerminateUser`.
     Terminate,
     /// To the session of a client without a WebSocket: a message from that client.
-    Said(Bytes),
+    SessionInput(Bytes),
     /// To such a session: this polling request receives its output. `true` if the request is a stream.
-    Takes(ClientId, bool),
+    PollAttached(ClientId, bool),
     /// To such a session: this polling request has ended. `true` if the client aborted it.
-    TakesNoMore(ClientId, bool),
+    PollDetached(ClientId, bool),
 }
 
 /// One shard's view of an occupied channel.
@@ -58,28 +58,28 @@ pub(crate) enum EphemeralUnicast {
     /// Requests the shard's members of a presence channel.
     QueryMembers(u64, ChannelId),
     /// The response to `QueryMembers`. `true` if more parts follow.
-    Who(u64, ChannelId, bool, Vec<(ClientId, Arc<Member>)>),
+    Members(u64, ChannelId, bool, Vec<(ClientId, Arc<Member>)>),
     /// Asks which of the selected channels of an app, given by its id, have subscribers on the shard.
     QueryChannels(u64, String, ChannelFilter),
     /// The response to `QueryChannels`. `true` if more parts follow.
     Channels(u64, bool, Vec<PusherChannelView>),
     /// Caches a channel's last event: its Unix time in milliseconds and its frame.
-    Keep(ChannelId, u64, Bytes),
+    CacheEvent(ChannelId, u64, Bytes),
     /// Requests a channel's cached event.
     QueryCached(u64, ChannelId),
     /// The response to `QueryCached`: the event's time and its frame, which is empty if there is none.
     Cached(u64, ChannelId, u64, Bytes),
     /// Output for the polling request with this serial number. `true` if these lines are the last.
-    Give(u64, bool, Bytes),
+    SessionOutput(u64, bool, Bytes),
     /// To a channel's owner: this shard has subscribers. `true` if a previous owner already knew. The strings are the
     /// app id and the channel name.
     Occupies(ChannelId, bool, String, String),
     /// To a channel's owner: this shard no longer has subscribers.
     Vacates(ChannelId),
     /// To a presence channel's owner: a client has joined as this user. `true` if a previous owner already knew.
-    Came(ChannelId, bool, ClientId, String),
+    MemberJoined(ChannelId, bool, ClientId, String),
     /// To a presence channel's owner: a client has left.
-    Went(ChannelId, ClientId),
+    MemberLeft(ChannelId, ClientId),
     /// To a presence channel's owner: this user was lost with the previous owner's node.
     LostWithOwner(ChannelId, String),
 }
@@ -133,7 +133,7 @@ mod tests {
     }
 
     fn channel() -> impl Strategy<Value = ChannelId> {
-        any::<[u8; 12]>().prop_map(ChannelId::named)
+        any::<[u8; 12]>().prop_map(ChannelId::of_hash)
     }
 
     fn member() -> impl Strategy<Value = Arc<Member>> {
@@ -150,9 +150,9 @@ mod tests {
             Just(EphemeralBroadcast::Left),
             (client(), bytes()).prop_map(|(client, frames)| EphemeralBroadcast::Event(client, frames)),
             Just(EphemeralBroadcast::Terminate),
-            bytes().prop_map(EphemeralBroadcast::Said),
-            (client(), any::<bool>()).prop_map(|(client, streams)| EphemeralBroadcast::Takes(client, streams)),
-            (client(), any::<bool>()).prop_map(|(client, aborted)| EphemeralBroadcast::TakesNoMore(client, aborted)),
+            bytes().prop_map(EphemeralBroadcast::SessionInput),
+            (client(), any::<bool>()).prop_map(|(client, streams)| EphemeralBroadcast::PollAttached(client, streams)),
+            (client(), any::<bool>()).prop_map(|(client, aborted)| EphemeralBroadcast::PollDetached(client, aborted)),
         ]
     }
 
@@ -171,25 +171,26 @@ mod tests {
             (any::<u64>(), channel())
                 .prop_map(|(request_id, channel)| EphemeralUnicast::QueryMembers(request_id, channel)),
             (any::<u64>(), channel(), any::<bool>(), members)
-                .prop_map(|(t, c, more, list)| EphemeralUnicast::Who(t, c, more, list)),
+                .prop_map(|(t, c, more, list)| EphemeralUnicast::Members(t, c, more, list)),
             (any::<u64>(), "[a-z]{1,9}", wanted)
                 .prop_map(|(request_id, app, channels)| EphemeralUnicast::QueryChannels(request_id, app, channels)),
             (any::<u64>(), any::<bool>(), channels)
                 .prop_map(|(request_id, more, channels)| EphemeralUnicast::Channels(request_id, more, channels)),
             (channel(), any::<u64>(), bytes())
-                .prop_map(|(channel, time, frame)| EphemeralUnicast::Keep(channel, time, frame)),
+                .prop_map(|(channel, time, frame)| EphemeralUnicast::CacheEvent(channel, time, frame)),
             (any::<u64>(), channel())
                 .prop_map(|(request_id, channel)| EphemeralUnicast::QueryCached(request_id, channel)),
             (any::<u64>(), channel(), any::<u64>(), bytes())
                 .prop_map(|(t, c, time, frame)| EphemeralUnicast::Cached(t, c, time, frame)),
             (any::<u64>(), any::<bool>(), bytes())
-                .prop_map(|(serial, last, lines)| EphemeralUnicast::Give(serial, last, lines)),
+                .prop_map(|(serial, last, lines)| EphemeralUnicast::SessionOutput(serial, last, lines)),
             (channel(), any::<bool>(), "[a-z]{1,9}", ".{1,9}")
                 .prop_map(|(c, again, app, name)| EphemeralUnicast::Occupies(c, again, app, name)),
             channel().prop_map(EphemeralUnicast::Vacates),
-            (channel(), any::<bool>(), client(), ".{1,9}")
-                .prop_map(|(channel, again, client, user)| EphemeralUnicast::Came(channel, again, client, user)),
-            (channel(), client()).prop_map(|(channel, client)| EphemeralUnicast::Went(channel, client)),
+            (channel(), any::<bool>(), client(), ".{1,9}").prop_map(|(channel, again, client, user)| {
+                EphemeralUnicast::MemberJoined(channel, again, client, user)
+            }),
+            (channel(), client()).prop_map(|(channel, client)| EphemeralUnicast::MemberLeft(channel, client)),
             (channel(), ".{1,9}").prop_map(|(channel, user)| EphemeralUnicast::LostWithOwner(channel, user)),
         ]
     }

@@ -84,7 +84,7 @@ pub struct Live {
 
 /// A request for a page of a history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Question {
+pub struct PageRequest {
     /// The requesting shard.
     pub from: (NodeSession, ShardId),
     /// The request id.
@@ -166,7 +166,7 @@ pub struct Key {
 
 /// One chunk of a log transfer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Piece {
+pub struct LogChunk {
     /// The log id.
     pub log_id: LogId,
     /// The offset of the log's newest message.

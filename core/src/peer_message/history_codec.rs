@@ -4,7 +4,7 @@ use bytes::{BufMut, BytesMut};
 
 use super::codec::{Part, list};
 use super::{
-    Key, LINK_LIST_MAX, Live, LogReport, Page, PageBatch, Piece, Put, Question, ReplicatedBatch, SeenAt, Wanted,
+    Key, LINK_LIST_MAX, Live, LogChunk, LogReport, Page, PageBatch, PageRequest, Put, ReplicatedBatch, SeenAt, Wanted,
 };
 use crate::base::cursor::{Cursor, LogId, Resume, Since};
 use crate::base::id::ShardId;
@@ -40,13 +40,13 @@ in_order! {
     Put { from, number, confirmed, key, frames }
     ReplicatedBatch { primary, before, first, time, born, put }
     Live { to, shards, before, time, from, frames }
-    Question { from, ticket, wanted }
+    PageRequest { from, ticket, wanted }
     Wanted { since, before, limit, newest, follow }
     PageBatch { from, time, born, bytes }
     Page { ticket, resume, before, end, more, follows, batches, frames }
     SeenAt { addr, newest, offsets }
     Key { key, offset, since }
-    Piece { log_id, last, after, is_first, is_last, seen, keys, batches, frames }
+    LogChunk { log_id, last, after, is_first, is_last, seen, keys, batches, frames }
 }
 
 /// Implements [`Part`] for lists, given the minimum encoded size of an entry.

@@ -113,7 +113,7 @@ fn unicasts(v: Values, n: usize) -> Vec<Unicast> {
         Unicast::Fenced(id, vec![LocalUse { has_waiters: v.is_set, age: v.optional(id) }; n]),
         Unicast::Unfence(vec![channel; n]),
         Unicast::Subscribers(channel, id, vec![v.client(); n]),
-        EphemeralUnicast::Who(id, channel, v.is_set, vec![(v.client(), v.member()); n]).into(),
+        EphemeralUnicast::Members(id, channel, v.is_set, vec![(v.client(), v.member()); n]).into(),
         EphemeralUnicast::QueryChannels(id, v.text(), ChannelFilter::Named(vec![v.text(); n])).into(),
         EphemeralUnicast::Channels(id, v.is_set, vec![PusherChannelView { name: v.text(), clients: id, users: id }; n])
             .into(),
@@ -148,13 +148,13 @@ fn link_message(v: Values, n: usize) -> Vec<LinkMessage> {
         LinkMessage::Reported { epoch, ledger, more: v.is_set }
     };
     let batches = |n| vec![PageBatch { from, time: v.number, born: v.time(), bytes: 0 }; n];
-    let piece = |senders, offsets, keys, count| {
+    let chunk = |senders, offsets, keys, count| {
         let seen = vec![SeenAt { addr: to, newest: v.number, offsets: vec![(v.number, v.number); offsets] }; senders];
         let (keys, batches) =
             (vec![Key { key: channel.bits(), offset: v.number, since: v.time() }; keys], batches(count));
         let (log_id, last, after, frames) = (end.log_id, v.number, v.number, Bytes::new());
-        let piece = Piece { log_id, last, after, is_first: true, is_last: false, seen, keys, batches, frames };
-        LinkMessage::Piece { to, from: to, channel, epoch, piece: Box::new(piece) }
+        let chunk = LogChunk { log_id, last, after, is_first: true, is_last: false, seen, keys, batches, frames };
+        LinkMessage::LogChunk { to, from: to, channel, epoch, chunk: Box::new(chunk) }
     };
     let (resume, frames) = (Resume::Exact, Bytes::new());
     let page = Page {
@@ -205,10 +205,10 @@ fn link_message(v: Values, n: usize) -> Vec<LinkMessage> {
         LinkMessage::Page { to, channel, epoch, page: Box::new(page) },
         LinkMessage::Live { channel, epoch, live: Box::new(live) },
         LinkMessage::Logs { epoch, logs: vec![LogReport { channel, addr: to, end }; n] },
-        piece(n, 0, 0, 0),
-        piece(1, n, 0, 0),
-        piece(0, 0, n, 0),
-        piece(0, 0, 0, n),
+        chunk(n, 0, 0, 0),
+        chunk(1, n, 0, 0),
+        chunk(0, 0, n, 0),
+        chunk(0, 0, 0, n),
         LinkMessage::Offsets { to, channel, epoch, offsets: vec![WebhookOffset { hook, consumer_offset }; n] },
         LinkMessage::HookStates { to, ticket, states: vec![state; n] },
     ]
@@ -217,8 +217,8 @@ fn link_message(v: Values, n: usize) -> Vec<LinkMessage> {
 /// Returns what arrives, or `None` if the message cannot be encoded.
 fn over_link(link_message: &LinkMessage) -> Option<LinkMessage> {
     let mut out = BytesMut::new();
-    for piece in link_message.encode(NOW, &mut out)?.pieces() {
-        out.extend_from_slice(piece);
+    for chunk in link_message.encode(NOW, &mut out)?.pieces() {
+        out.extend_from_slice(chunk);
     }
     let arrived = LinkMessage::decode(out.freeze(), NOW);
     assert!(arrived.is_some(), "the decoder refuses a message of kind {:?} that was encoded", link_message.tag());
@@ -234,7 +234,7 @@ fn check_lists(values: Values, length: usize) {
         let expected = (length <= LIST_MAX).then(|| LinkMessage::EncodedUnicast {
             to: address,
             from: address,
-            note: bytes.clone(),
+            payload: bytes.clone(),
         });
         assert!(arrived == expected, "{which}");
         let decoded = Unicast::from_bytes(&bytes);

@@ -10,7 +10,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::field::QUEUE_OVERHEAD;
 use super::{
     Activity, AssignedBatch, AssignedMessage, AssignmentResult, AssignmentRule, Count, HookState, Ledger, Live,
-    LogReport, Page, Piece, Put, Question, ReplicatedBatch, Step, Ticket, WebhookOffset,
+    LogChunk, LogReport, Page, PageRequest, Put, ReplicatedBatch, Step, Ticket, WebhookOffset,
 };
 use crate::auth::admission::Verdict;
 use crate::base::cursor::Cursor;
@@ -156,7 +156,7 @@ pub enum LinkMessage {
     },
     /// The sender has stopped performing `step` for earlier epochs. Each shard sends this to its siblings, and the node
     /// sends it to the other nodes once all its shards have.
-    Held {
+    StepStopped {
         /// The step that has stopped.
         step: Step,
         /// The sender's node session.
@@ -192,7 +192,7 @@ pub enum LinkMessage {
         /// The requester's epoch. A primary in a later epoch drops the request, which is then repeated.
         epoch: u64,
         /// The page request.
-        question: Box<Question>,
+        request: Box<PageRequest>,
     },
     /// The response to `Read`.
     Page {
@@ -245,7 +245,7 @@ pub enum LinkMessage {
         epoch: u64,
     },
     /// To a primary that sent `Fetch`, or to its replica: one chunk of a log transfer.
-    Piece {
+    LogChunk {
         /// The destination shard.
         to: (NodeSession, ShardId),
         /// The sending shard.
@@ -255,7 +255,7 @@ pub enum LinkMessage {
         /// The sender's epoch.
         epoch: u64,
         /// The chunk.
-        piece: Box<Piece>,
+        chunk: Box<LogChunk>,
     },
     /// To the replica: replicates a batch with its offsets.
     Replicate {
@@ -304,7 +304,7 @@ pub enum LinkMessage {
 
     /// A round-trip barrier. When it returns, the other shard has processed all earlier messages and their responses
     /// have arrived.
-    Trip {
+    Barrier {
         /// The current destination.
         to: (NodeSession, ShardId),
         /// The shard that started the round trip. Equals `to` on the way back.
@@ -376,7 +376,7 @@ pub enum LinkMessage {
         /// The client that caused it.
         from: ClientId,
         /// The payload.
-        note: Bytes,
+        payload: Bytes,
     },
     /// An encoded unicast to one shard. The core uses it only on links.
     EncodedUnicast {
@@ -385,7 +385,7 @@ pub enum LinkMessage {
         /// The sending shard.
         from: (NodeSession, ShardId),
         /// The payload.
-        note: Bytes,
+        payload: Bytes,
     },
 }
 
@@ -448,7 +448,7 @@ impl LinkMessage {
             | LinkMessage::Committed { to, .. }
             | LinkMessage::Page { to, .. }
             | LinkMessage::Fetch { to, .. }
-            | LinkMessage::Piece { to, .. }
+            | LinkMessage::LogChunk { to, .. }
             | LinkMessage::Replicate { to, .. }
             | LinkMessage::Replicated { to, .. }
             | LinkMessage::Drop { to, .. }
@@ -458,7 +458,7 @@ impl LinkMessage {
             | LinkMessage::OffsetReplicated { to, .. }
             | LinkMessage::HookStates { to, .. }
             | LinkMessage::EncodedUnicast { to, .. }
-            | LinkMessage::Trip { to, .. } => Some(Address::Shard(to.0, to.1)),
+            | LinkMessage::Barrier { to, .. } => Some(Address::Shard(to.0, to.1)),
             // A message for several shards goes to shard 0 of their node, which distributes it.
             LinkMessage::Live { live, .. } => match live.shards[..] {
                 [shard] => Some(Address::Shard(live.to, shard)),
@@ -507,9 +507,11 @@ impl LinkMessage {
             LinkMessage::Put { put, .. } => Some(&put.frames),
             LinkMessage::Page { page, .. } => Some(&page.frames),
             LinkMessage::Live { live, .. } => Some(&live.frames),
-            LinkMessage::Piece { piece, .. } => Some(&piece.frames),
+            LinkMessage::LogChunk { chunk, .. } => Some(&chunk.frames),
             LinkMessage::Replicate { batch, .. } => Some(&batch.put.frames),
-            LinkMessage::EncodedBroadcast { note, .. } | LinkMessage::EncodedUnicast { note, .. } => Some(note),
+            LinkMessage::EncodedBroadcast { payload, .. } | LinkMessage::EncodedUnicast { payload, .. } => {
+                Some(payload)
+            }
             _ => None,
         }
     }

@@ -130,7 +130,7 @@ fn data() -> impl Strategy<Value = LinkMessage> {
         client().prop_map(|client| LinkMessage::OriginGone { client }),
         any::<u32>().prop_map(|bytes| LinkMessage::Credit { bytes: bytes as usize }),
         (prop::sample::select(vec![Step::Decide, Step::Send]), 1..=u64::MAX, number()).prop_map(
-            |(step, node_session, epoch)| LinkMessage::Held { step, session: NodeSession(node_session), epoch }
+            |(step, node_session, epoch)| LinkMessage::StepStopped { step, session: NodeSession(node_session), epoch }
         ),
     ]
 }
@@ -139,8 +139,8 @@ fn bytes(message: &LinkMessage) -> Option<Bytes> {
     let mut out = BytesMut::new();
     let payload = message.encode(NOW, &mut out)?;
     assert_eq!(payload.bytes(), payload.pieces().map(<[u8]>::len).sum::<usize>());
-    for piece in payload.pieces() {
-        out.put_slice(piece);
+    for chunk in payload.pieces() {
+        out.put_slice(chunk);
     }
     Some(out.freeze())
 }
@@ -177,8 +177,8 @@ fn encode_again(read: &[u8]) -> Option<Vec<u8>> {
     let message = LinkMessage::decode(Bytes::copy_from_slice(read), now)?;
     let mut out = BytesMut::new();
     let payload = message.encode(now, &mut out).unwrap();
-    for piece in payload.pieces() {
-        out.put_slice(piece);
+    for chunk in payload.pieces() {
+        out.put_slice(chunk);
     }
     Some(out.to_vec())
 }
@@ -298,12 +298,12 @@ fn every_message_has_the_bytes_of_the_first_release() {
             "0ec801028877665544332211ac0209ef9baf05010307000000000000000102ef9baf050001ef9baf0501",
         ),
         (LinkMessage::Credit { bytes: 1_000 }, "0fe807"),
-        (LinkMessage::Held { step: Step::Send, session: NodeSession(7), epoch }, "10010700000000000000c801"),
+        (LinkMessage::StepStopped { step: Step::Send, session: NodeSession(7), epoch }, "10010700000000000000c801"),
     ] {
         let mut out = BytesMut::new();
         let payload = message.encode(now, &mut out).unwrap();
-        for piece in payload.pieces() {
-            out.put_slice(piece);
+        for chunk in payload.pieces() {
+            out.put_slice(chunk);
         }
         let written: String = out.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(written, wanted, "{message:?}");

@@ -75,8 +75,8 @@ fn check(samples: impl IntoIterator<Item = (impl AsRef<str>, Bytes)>, reencode: 
 
 fn encode(link_message: &LinkMessage) -> Option<Bytes> {
     let mut out = BytesMut::new();
-    for piece in link_message.encode(NOW, &mut out)?.pieces() {
-        out.extend_from_slice(piece);
+    for chunk in link_message.encode(NOW, &mut out)?.pieces() {
+        out.extend_from_slice(chunk);
     }
     Some(out.freeze())
 }
@@ -107,7 +107,7 @@ fn link_message() -> Vec<(&'static str, LinkMessage)> {
         frames: plain.clone(),
     };
     let live = Live { to: to.0, shards: vec![to.1, from.1], before, time: 600, from: client, frames: plain.clone() };
-    let piece = Piece {
+    let chunk = LogChunk {
         log_id,
         last: 500,
         after: 4,
@@ -151,28 +151,28 @@ fn link_message() -> Vec<(&'static str, LinkMessage)> {
         ("OriginGone", LinkMessage::OriginGone { client }),
         ("Reported", LinkMessage::Reported { epoch, ledger, more: true }),
         ("Credit", LinkMessage::Credit { bytes: 70_000 }),
-        ("Held", LinkMessage::Held { step: Step::Send, session: to.0, epoch }),
+        ("StepStopped", LinkMessage::StepStopped { step: Step::Send, session: to.0, epoch }),
         ("Put", LinkMessage::Put { channel, epoch, put: Box::new(put) }),
         ("Committed", LinkMessage::Committed { to, channel, number: 12, end }),
-        ("Read", LinkMessage::Read { channel, epoch, question: Box::new(Question { from, ticket, wanted }) }),
+        ("Read", LinkMessage::Read { channel, epoch, request: Box::new(PageRequest { from, ticket, wanted }) }),
         ("Page", LinkMessage::Page { to, channel, epoch, page: Box::new(page) }),
         ("Live", LinkMessage::Live { channel, epoch, live: Box::new(live) }),
         ("Unfollow", LinkMessage::Unfollow { channel, from, epoch, ticket }),
         ("Logs", LinkMessage::Logs { epoch, logs: vec![LogReport { channel, addr: from, end }] }),
         ("Fetch", LinkMessage::Fetch { to, primary: reply_to, channel, epoch }),
-        ("Piece", LinkMessage::Piece { to, from, channel, epoch, piece: Box::new(piece) }),
+        ("LogChunk", LinkMessage::LogChunk { to, from, channel, epoch, chunk: Box::new(chunk) }),
         ("Replicate", LinkMessage::Replicate { to, channel, epoch, batch }),
         ("Replicated", LinkMessage::Replicated { to, channel, epoch, end }),
         ("Drop", LinkMessage::Drop { to, primary: reply_to, channel, epoch }),
         ("Dropped", LinkMessage::Dropped { to, from, channel, epoch }),
-        ("Trip", LinkMessage::Trip { to, origin: reply_to, ticket }),
+        ("Barrier", LinkMessage::Barrier { to, origin: reply_to, ticket }),
         ("Offsets", LinkMessage::Offsets { to, channel, epoch, offsets: vec![consumer_offset] }),
         ("ReplicateOffset", LinkMessage::ReplicateOffset { to, primary: reply_to, channel, epoch, consumer_offset }),
         ("OffsetReplicated", LinkMessage::OffsetReplicated { to, channel, epoch, hook }),
         ("QueryHooks", LinkMessage::QueryHooks { channel, epoch, from, ticket }),
         ("HookStates", LinkMessage::HookStates { to, ticket, states: vec![state] }),
-        ("EncodedBroadcast", LinkMessage::EncodedBroadcast { channel, from: client, note: note.clone() }),
-        ("EncodedUnicast", LinkMessage::EncodedUnicast { to, from, note }),
+        ("EncodedBroadcast", LinkMessage::EncodedBroadcast { channel, from: client, payload: note.clone() }),
+        ("EncodedUnicast", LinkMessage::EncodedUnicast { to, from, payload: note }),
     ]
 }
 
@@ -193,8 +193,8 @@ fn ephemeral_unicasts() -> Vec<(&'static str, EphemeralUnicast)> {
     vec![
         ("unicast QueryMembers", EphemeralUnicast::QueryMembers(300, channel)),
         (
-            "unicast Who",
-            EphemeralUnicast::Who(300, channel, true, vec![(CLIENT, member(None)), (CLIENT, member(Some("{}")))]),
+            "unicast Members",
+            EphemeralUnicast::Members(300, channel, true, vec![(CLIENT, member(None)), (CLIENT, member(Some("{}")))]),
         ),
         ("unicast QueryChannels by prefix", EphemeralUnicast::QueryChannels(300, app(), ChannelFilter::From(name()))),
         (
@@ -205,14 +205,14 @@ fn ephemeral_unicasts() -> Vec<(&'static str, EphemeralUnicast)> {
             "unicast Channels",
             EphemeralUnicast::Channels(300, true, vec![PusherChannelView { name: name(), clients: 2, users: 1 }]),
         ),
-        ("unicast Keep", EphemeralUnicast::Keep(channel, 600, payload.clone())),
+        ("unicast CacheEvent", EphemeralUnicast::CacheEvent(channel, 600, payload.clone())),
         ("unicast QueryCached", EphemeralUnicast::QueryCached(300, channel)),
         ("unicast Cached", EphemeralUnicast::Cached(300, channel, 600, payload.clone())),
-        ("unicast Give", EphemeralUnicast::Give(300, true, payload)),
+        ("unicast SessionOutput", EphemeralUnicast::SessionOutput(300, true, payload)),
         ("unicast Occupies", EphemeralUnicast::Occupies(channel, true, app(), name())),
         ("unicast Vacates", EphemeralUnicast::Vacates(channel)),
-        ("unicast Came", EphemeralUnicast::Came(channel, true, CLIENT, user())),
-        ("unicast Went", EphemeralUnicast::Went(channel, CLIENT)),
+        ("unicast MemberJoined", EphemeralUnicast::MemberJoined(channel, true, CLIENT, user())),
+        ("unicast MemberLeft", EphemeralUnicast::MemberLeft(channel, CLIENT)),
         ("unicast LostWithOwner", EphemeralUnicast::LostWithOwner(channel, user())),
     ]
 }
@@ -224,9 +224,9 @@ fn ephemeral_broadcasts() -> Vec<(&'static str, EphemeralBroadcast)> {
         ("broadcast Left", EphemeralBroadcast::Left),
         ("broadcast Event", EphemeralBroadcast::Event(CLIENT, payload.clone())),
         ("broadcast Terminate", EphemeralBroadcast::Terminate),
-        ("broadcast Said", EphemeralBroadcast::Said(payload)),
-        ("broadcast Takes", EphemeralBroadcast::Takes(CLIENT, true)),
-        ("broadcast TakesNoMore", EphemeralBroadcast::TakesNoMore(CLIENT, false)),
+        ("broadcast SessionInput", EphemeralBroadcast::SessionInput(payload)),
+        ("broadcast PollAttached", EphemeralBroadcast::PollAttached(CLIENT, true)),
+        ("broadcast PollDetached", EphemeralBroadcast::PollDetached(CLIENT, false)),
     ]
 }
 

@@ -59,7 +59,7 @@ pub(crate) use table::{Broadcast, Unicast};
 pub(crate) use webhooks::WebhookWait;
 
 pub(crate) use history::{
-    Key, Live, LogReport, Page, PageBatch, Piece, Put, Question, ReplicatedBatch, SeenAt, Wanted,
+    Key, Live, LogChunk, LogReport, Page, PageBatch, PageRequest, Put, ReplicatedBatch, SeenAt, Wanted,
 };
 pub use link_message::LinkMessage;
 pub(crate) use link_message::{Address, Payload};

@@ -146,8 +146,8 @@ pub(crate) enum NodeCommand {
     Operated(Ticket, Result<Box<Standing>, Refused>),
 
     /// From shard 0: in this node session, all other nodes have stopped this step for epochs before the given one.
-    /// `LinkMessage::Held` reports the same for one node.
-    RemoteHeld(Step, NodeSession, u64),
+    /// `LinkMessage::StepStopped` reports the same for one node.
+    RemoteStepStopped(Step, NodeSession, u64),
     /// To shard 0: this shard has sealed the epoch before this one, with this state.
     Sealed(u64, Box<Ledger>),
     /// From shard 0: all nodes have reported, so owners may serve. Carries the state for this shard's channels.
@@ -160,7 +160,7 @@ pub(crate) enum NodeCommand {
     WakeGroup(ChannelId),
 
     /// To the same shard: messages for the client with this serial number, whose adapter encodes them.
-    Caught(u64, Bytes),
+    DeliverToAdapter(u64, Bytes),
     /// To shard 0: this channel of the sender seems to have timed out. `ExpiryEnded` follows.
     Expire(ChannelId),
     /// To a channel's owner: it is deleted, or stays and is checked again at this time.
@@ -184,7 +184,7 @@ impl NodeCommand {
             NodeCommand::RemoteInterest(..)
                 | NodeCommand::RemoteInterestAcknowledged(_)
                 | NodeCommand::Serves
-                | NodeCommand::RemoteHeld(..)
+                | NodeCommand::RemoteStepStopped(..)
                 | NodeCommand::Sealed(..)
                 | NodeCommand::Opened(..)
                 | NodeCommand::RoutesKnown

@@ -49,28 +49,28 @@ table! {
         13 OriginGone { client }
         14 Reported { epoch, ledger, more }
         15 Credit { bytes }
-        16 Held { step, session, epoch }
+        16 StepStopped { step, session, epoch }
         17 Put { channel, epoch, put }
         18 Committed { to, channel, number, end }
-        19 Read { channel, epoch, question }
+        19 Read { channel, epoch, request }
         20 Page { to, channel, epoch, page }
         21 Live { channel, epoch, live }
         22 Unfollow { channel, from, epoch, ticket }
         23 Logs { epoch, logs }
         24 Fetch { to, primary, channel, epoch }
-        25 Piece { to, from, channel, epoch, piece }
+        25 LogChunk { to, from, channel, epoch, chunk }
         26 Replicate { to, channel, epoch, batch }
         27 Replicated { to, channel, epoch, end }
         28 Drop { to, primary, channel, epoch }
         29 Dropped { to, from, channel, epoch }
-        30 Trip { to, origin, ticket }
+        30 Barrier { to, origin, ticket }
         31 Offsets { to, channel, epoch, offsets }
         32 ReplicateOffset { to, primary, channel, epoch, consumer_offset }
         33 OffsetReplicated { to, channel, epoch, hook }
         34 QueryHooks { channel, epoch, from, ticket }
         35 HookStates { to, ticket, states }
-        36 EncodedBroadcast { channel, from, note }
-        37 EncodedUnicast { to, from, note }
+        36 EncodedBroadcast { channel, from, payload }
+        37 EncodedUnicast { to, from, payload }
     }
 
     /// A message to one shard. On a link it is the payload of a `LinkMessage::EncodedUnicast`.
@@ -81,7 +81,7 @@ table! {
         /// To a replica or a new primary.
         [0x60] RetryAfter(wait: WebhookWait)
         [0x61] CacheMiss(miss: CacheMiss)
-        /// Before the first `LinkMessage::Piece` of a log.
+        /// Before the first `LinkMessage::LogChunk` of a log.
         [0x62] Records(channel: ChannelId, epoch: u64, part: Box<RecordsPart>)
         /// To shard 0 of every node: asks the backend again for a user's rights, those on a channel, or both.
         [0xA0, 1] Recheck(ticket: u64, user: Option<String>, channel: Option<ChannelName>)
@@ -107,19 +107,19 @@ table! {
         /// To shard 0 of the other nodes, which passes it on to its siblings.
         [0xE0] Summary(summary: NodeSummary)
     } groups {
-        Named(EphemeralUnicast) {
+        Ephemeral(EphemeralUnicast) {
             [0x01] QueryMembers(id, channel)
-            [0x02] Who(id, channel, more, members)
+            [0x02] Members(id, channel, more, members)
             [0x03] QueryChannels(id, app, channels)
             [0x04] Channels(id, more, channels)
-            [0x05] Keep(channel, time, frame)
+            [0x05] CacheEvent(channel, time, frame)
             [0x06] QueryCached(id, channel)
             [0x07] Cached(id, channel, time, frame)
-            [0x08] Give(serial, is_last, lines)
+            [0x08] SessionOutput(serial, is_last, lines)
             [0x09] Occupies(channel, is_known, app, name)
             [0x0A] Vacates(channel)
-            [0x0B] Came(channel, is_known, client, user)
-            [0x0C] Went(channel, client)
+            [0x0B] MemberJoined(channel, is_known, client, user)
+            [0x0C] MemberLeft(channel, client)
             [0x0D] LostWithOwner(channel, user)
         }
         Presence(PresenceUnicast) {
@@ -161,14 +161,14 @@ table! {
         /// From a bridged channel's owner: messages may be missing.
         [0xB0, 7] BridgeGap
     } groups {
-        Named(EphemeralBroadcast) {
+        Ephemeral(EphemeralBroadcast) {
             [0x01] Joined(member)
             [0x02] Left
             [0x03] Event(except, frames)
             [0x04] Terminate
-            [0x05] Said(text)
-            [0x06] Takes(request, is_stream)
-            [0x07] TakesNoMore(request, is_aborted)
+            [0x05] SessionInput(text)
+            [0x06] PollAttached(request, is_stream)
+            [0x07] PollDetached(request, is_aborted)
         }
         Presence(PresenceBroadcast) {
             [0x40] Joined(attendee)
@@ -185,7 +185,7 @@ impl Unicast {
         to: (NodeSession, ShardId),
         from: (NodeSession, ShardId),
     ) -> Option<LinkMessage> {
-        Some(LinkMessage::EncodedUnicast { to, from, note: self.try_to_bytes()? })
+        Some(LinkMessage::EncodedUnicast { to, from, payload: self.try_to_bytes()? })
     }
 }
 
@@ -193,6 +193,6 @@ impl Broadcast {
     /// Encodes the message for a link. That cannot fail, because no broadcast has a list.
     pub(crate) fn to_link_message(&self, channel: ChannelId, from: ClientId) -> LinkMessage {
         debug_assert_eq!(self.size().longest_list, None);
-        LinkMessage::EncodedBroadcast { channel, from, note: self.to_bytes() }
+        LinkMessage::EncodedBroadcast { channel, from, payload: self.to_bytes() }
     }
 }

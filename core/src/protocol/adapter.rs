@@ -3,7 +3,7 @@
 use super::clients::ClientDetails;
 use crate::auth::grant::Intent;
 use crate::auth::identity::Identity;
-use crate::auth::tokens::{Only, Permissions};
+use crate::auth::tokens::{Permissions, Restriction};
 use std::sync::Arc;
 
 use super::io::{AdapterTimer, Io};
@@ -118,7 +118,7 @@ pub(crate) trait Adapter {
     /// client of a single channel.
     fn review_rights(&mut self, io: &mut Io, client: ClientInfo) {
         let Sender { conn, channel, encoding, .. } = client.sender;
-        let may_send = !encoding.is_stream() && io.transport.restriction(conn) != Some(Only::Receives);
+        let may_send = !encoding.is_stream() && io.transport.restriction(conn) != Some(Restriction::Receives);
         io.broker.review_grant(conn, channel, may_send);
     }
 
@@ -134,7 +134,7 @@ pub(crate) trait Adapter {
     fn on_refresh(&mut self, io: &mut Io, client: ClientInfo, identity: &Arc<Identity>) -> bool {
         let conn = client.sender.conn;
         let Some(channel) = self.rights_in_use(io, client).pop() else { return true };
-        let receive = io.transport.restriction(conn) != Some(Only::Sends);
+        let receive = io.transport.restriction(conn) != Some(Restriction::Sends);
         let needs = Permissions { receive, send: !receive };
         let Some(permissions) = io.broker.refresh_rights(conn, identity, channel, needs) else { return false };
         io.set_can_send(conn, permissions.send);

@@ -153,7 +153,7 @@ impl Backups {
     }
 
     pub(super) fn on_writable(&mut self, io: &mut Io, conn: ConnId) {
-        let (Some(download), Some(_)) = (&mut self.download, io.transport.take_list_turn(conn)) else { return };
+        let (Some(download), Some(_)) = (&mut self.download, io.transport.take_due_list_chunk(conn)) else { return };
         match download.catalogue.next() {
             Some(part) => {
                 download.writer.catalogue(&part);

@@ -74,7 +74,7 @@ impl Batches {
         let charge = io.cx.env.memory.try_charge(bytes).map_err(|_| io.memory_exhausted())?;
         let (tag, conn) = (new_tag(io), request.conn());
         let delay = io.delay_publish(conn, || pairs);
-        io.defer(request.stream, tag, ChannelId::named([0; 12]), delay.unwrap_or(io.cx.now + BATCH_TIMEOUT));
+        io.defer(request.stream, tag, ChannelId::of_hash([0; 12]), delay.unwrap_or(io.cx.now + BATCH_TIMEOUT));
         let client = Client { conn, from: request.from, principal };
         let batch = Batch::new(client, content, delay.is_some(), charge, &io.cx.env.hash_key);
         self.batches.insert(tag.key, Box::new(batch));

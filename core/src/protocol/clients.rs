@@ -95,7 +95,7 @@ impl Io<'_> {
         {
             return Some(name.as_str().to_owned());
         }
-        let is_internal = channel.is_named() && self.broker.catalogue().get(channel).is_none();
+        let is_internal = channel.is_hashed() && self.broker.catalogue().get(channel).is_none();
         (!is_internal).then(|| channel.display(self.cx.config.id_length).to_string())
     }
 

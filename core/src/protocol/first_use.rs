@@ -145,7 +145,7 @@ pub(super) fn serve(
             {
                 return Err(Problem::not_closable());
             }
-            if io.broker.is_publish_dropped(&name) && !is_forwarding_delayed(io, request, &name, &posted) {
+            if io.broker.can_publish_without_channel(&name) && !is_forwarding_delayed(io, request, &name, &posted) {
                 refuse_task_parameters(request.query())?;
                 let client = (adapter, request.conn(), request.from);
                 let key = key.map(|key| key.after_upload(io.transport.upload_seconds(request.conn())));

@@ -8,7 +8,7 @@ use super::refusal_state::Refusals;
 use super::tasks::{Task, Tasks};
 use crate::api::Response;
 use crate::api::problem::Problem;
-use crate::auth::tokens::{Only, Permissions};
+use crate::auth::tokens::{Permissions, Restriction};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
@@ -183,7 +183,7 @@ impl Io<'_> {
 
     /// Changes whether the client of a single channel may publish. One that has only been publishing is not subscribed by this.
     pub(super) fn set_can_send(&mut self, conn: ConnId, send: bool) {
-        let receive = self.transport.restriction(conn) != Some(Only::Sends);
+        let receive = self.transport.restriction(conn) != Some(Restriction::Sends);
         self.transport.restrict(conn, Permissions { receive, send }.only());
     }
 

@@ -321,7 +321,7 @@ impl Adapters {
                 let begun = io.conns().begin_pipelined(conn);
                 self.read_held(io, conn, begun);
             }
-            TransportEvent::RateAllows(conn) => {
+            TransportEvent::RatePauseEnded(conn) => {
                 let is_throttled = io.broker.is_throttled(Some(conn));
                 let begun = io.conns().begin_delayed(conn, is_throttled);
                 self.read_held(io, conn, begun);

@@ -78,7 +78,7 @@ impl PresenceApi {
         self.pending.insert(tag.key, request.conn());
         io.defer(request.stream, tag, channel, io.cx.now + TIMEOUT);
         io.broker.watch_token(&mut io.cx, request.conn(), &grant);
-        io.broker.begin_list(&mut io.cx, tag.key, &grant, request.from);
+        io.broker.begin_presence_query(&mut io.cx, tag.key, &grant, request.from);
         match list {
             List::Users => {
                 let after = request.query().first("after").map(|user| user.into_owned());
@@ -90,7 +90,7 @@ impl PresenceApi {
     }
 
     fn finish(&mut self, io: &mut Io, key: Key, response: Result<Response, Problem>) {
-        io.broker.end_list(&mut io.cx, key);
+        io.broker.end_presence_query(&mut io.cx, key);
         if let Some(conn) = self.pending.remove(&key) {
             io.complete(conn, response);
         }
@@ -157,7 +157,7 @@ impl Adapter for PresenceApi {
     }
 
     fn on_request_cancelled(&mut self, io: &mut Io, key: Key) {
-        io.broker.end_list(&mut io.cx, key);
+        io.broker.end_presence_query(&mut io.cx, key);
         self.pending.remove(&key);
     }
 }

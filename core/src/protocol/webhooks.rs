@@ -299,7 +299,7 @@ impl Pending {
                 conflict(SHARED_LIMIT.into()).coded(ErrorCode::SharedChannel)
             }
             DefineError::Limit(_) => {
-                let limit = self.hook.as_deref().map_or(HOOKS_PER_CHANNEL_MAX, Hook::siblings_max);
+                let limit = self.hook.as_deref().map_or(HOOKS_PER_CHANNEL_MAX, Hook::hooks_per_channel_max);
                 conflict(format!("The channel has reached its limit of {limit} webhooks. Delete one first."))
             }
             DefineError::Engine(error) => error.into(),

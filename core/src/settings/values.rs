@@ -299,7 +299,7 @@ impl Config {
     }
 
     /// How long after its lease has ended a node considers itself evicted and closes its clients. This covers two elections.
-    pub(crate) fn out_after(&self) -> Duration {
+    pub(crate) fn self_eviction_delay(&self) -> Duration {
         (self.election_timeout_max + Duration::from_millis(500)) * 2
     }
 

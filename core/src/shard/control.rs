@@ -291,7 +291,7 @@ impl Control {
                 self.cluster.advance(now);
                 self.cluster.replicated(epoch);
             }
-            ControlRequest::EvictionsHandled(count) => self.cluster.fallen(now, count),
+            ControlRequest::EvictionsHandled(count) => self.cluster.on_clients_closed(now, count),
             ControlRequest::SiblingDrained => self.drained += 1,
             ControlRequest::SiblingResponded(shard) => {
                 self.stalls.on_acknowledged(shard);
@@ -316,7 +316,7 @@ impl Control {
 
     /// Tells the control plane whether a sibling has stalled, and logs a new stall. The control plane reacts with its next heartbeat.
     fn report_stall(&mut self, io: &mut Io) {
-        let stall = self.stalls.stall(io.cx.config.out_after());
+        let stall = self.stalls.stall(io.cx.config.self_eviction_delay());
         let has_changed = self.cluster.set_has_stalled_shard(stall.is_some());
         if has_changed && let Some(stall) = stall {
             io.cx.out.log(Event::node_stalled(stall));
@@ -420,7 +420,7 @@ impl Control {
                 cluster.link_up(now, node_session, &introduction, from)
             }
             LinkEvent::Succeeded { session: node_session, introduction, .. } => {
-                cluster.succeeded(now, node_session, &introduction)
+                cluster.on_address_taken_over(now, node_session, &introduction)
             }
             LinkEvent::Reintroduced { session: node_session, introduction } => {
                 cluster.link_reintroduced(now, node_session, &introduction)
@@ -511,7 +511,7 @@ impl Control {
             Directive::Lease(until) => {
                 broker.send_command_to_all(cx, || NodeCommand::Lease(until));
                 broker.set_round_trip(cx, self.links.longest_round_trip());
-                self.stalls.on_renewal(now, cx.config.out_after());
+                self.stalls.on_renewal(now, cx.config.self_eviction_delay());
                 self.report_stall(io);
             }
             // This node's session has ended. The siblings are notified once this shard has handled that.

@@ -167,11 +167,11 @@ pub(super) fn update_gauges(io: &mut Io, cluster: &Cluster) {
     let fullest_namespace = fullest_namespace_percent(io);
     let (metrics, has_leader, members) = (io.broker.metrics_mut(), cluster.is_led(), cluster.members());
     metrics.set_gauge(Gauge::Ready, is_ready.into());
-    metrics.set_gauge(Gauge::Led, has_leader.into());
-    metrics.set_gauge(Gauge::Leads, (cluster.part() == Part::Leader).into());
+    metrics.set_gauge(Gauge::HasLeader, has_leader.into());
+    metrics.set_gauge(Gauge::IsLeader, (cluster.part() == Part::Leader).into());
     metrics.set_gauge(Gauge::Members, members.iter().count() as u64);
     metrics.set_gauge(Gauge::LiveMembers, if has_leader { members.live_count() as u64 } else { 0 });
-    metrics.set_gauge(Gauge::Apart, cluster.apart().is_some().into());
+    metrics.set_gauge(Gauge::ClustersApart, cluster.apart().is_some().into());
     metrics.set_gauge(Gauge::ClientMemoryBytes, io.cx.env.memory.used() as u64);
     metrics.set_gauge(Gauge::FullestNamespace, fullest_namespace);
 }

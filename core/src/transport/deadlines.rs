@@ -94,7 +94,7 @@ impl Connections<'_> {
             // A ping that is due too waits until the delayed input, which may contain a pong, has been read.
             Phase::Client(client) if client.resume.is_some_and(|at| at <= now) => {
                 client.resume = None;
-                self.emit(TransportEvent::RateAllows(session.conn));
+                self.emit(TransportEvent::RatePauseEnded(session.conn));
             }
             Phase::Client(_) if !session.framing.is_raw() => self.ping(session, has_stalled),
             Phase::Client(_) | Phase::Stream(_) => self.heartbeat(session, has_stalled),
@@ -130,8 +130,8 @@ impl Connections<'_> {
         client.pinged = now;
         client.silent = true;
         if !is_silent {
-            session.spared = false;
-        } else if !has_stalled || std::mem::replace(&mut session.spared, true) {
+            session.is_deadline_extended = false;
+        } else if !has_stalled || std::mem::replace(&mut session.is_deadline_extended, true) {
             // If the ping waits behind unsent data, the client is slow. It gets `WRS_KEEPALIVE_TIMEOUT`, like the reader of a response.
             if session.unsent == 0 {
                 self.emit(TransportEvent::Close(session.conn, CloseCode::POLICY, "ping timeout"));

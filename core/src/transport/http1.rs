@@ -58,7 +58,7 @@ impl Transport {
     }
 
     /// Returns the progress of a list if its next chunk is due. The caller must then send one, or end the list.
-    pub(crate) fn take_list_turn(&mut self, conn: ConnId) -> Option<Listing> {
+    pub(crate) fn take_due_list_chunk(&mut self, conn: ConnId) -> Option<Listing> {
         let session = self.sessions.get_mut(conn).filter(|session| session.unsent < LIST_LOW_WATER)?;
         let Phase::Listing(listing, is_taken) = &mut session.phase else { return None };
         (!std::mem::replace(is_taken, true)).then_some(**listing)

@@ -20,15 +20,11 @@ use crate::telemetry::metrics::Counter;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Cause {
     /// Bytes have arrived. The connection may have been waiting for memory.
-    Received {
-        was_waiting: bool,
-    },
+    Received { was_waiting: bool },
     /// A response is complete. The connection may have been paused for it.
-    Responded {
-        was_paused: bool,
-    },
+    Responded { was_paused: bool },
     /// A pause for the message rate limit has ended.
-    RateAllows,
+    RatePauseEnded,
 }
 
 /// Which bytes the caller must handle in a read that has just begun.
@@ -130,7 +126,7 @@ impl Connections<'_> {
         Some((Cause::Responded { was_paused: std::mem::take(&mut session.pauses.request) }, take_held(session)))
     }
 
-    /// Starts the read for [`TransportEvent::RateAllows`]. `is_throttled`: the broker has paused the connection.
+    /// Starts the read for [`TransportEvent::RatePauseEnded`]. `is_throttled`: the broker has paused the connection.
     pub(crate) fn begin_delayed(&mut self, conn: ConnId, is_throttled: bool) -> Option<(Cause, Vec<u8>)> {
         let held = self.with(conn, |this, session| {
             if let Phase::Client(client) = &mut session.phase {
@@ -145,7 +141,7 @@ impl Connections<'_> {
             this.state.reading = Some(conn);
             Some(take_held(session))
         });
-        Some((Cause::RateAllows, held??))
+        Some((Cause::RatePauseEnded, held??))
     }
 
     /// Holds the bytes of a [`Begin::Direct`] that were not used.
@@ -171,7 +167,7 @@ impl Connections<'_> {
         match cause {
             Cause::Received { .. } if !session.has_input() => arm(&mut self.state.deadlines, session, self.cx.config),
             Cause::Received { was_waiting } => self.admit_input(conn, was_waiting),
-            Cause::Responded { .. } | Cause::RateAllows => self.end_deferred_read(conn, cause),
+            Cause::Responded { .. } | Cause::RatePauseEnded => self.end_deferred_read(conn, cause),
         }
     }
 

@@ -30,7 +30,7 @@ use bytes::Bytes;
 
 use crate::api::Cors;
 use crate::api::problem::Problem;
-use crate::auth::tokens::Only;
+use crate::auth::tokens::Restriction;
 use crate::base::id::ConnId;
 use crate::base::timers::Timers;
 use crate::broker::bus::interface::AdapterId;
@@ -71,7 +71,7 @@ pub(crate) enum TransportEvent {
     /// A response is complete, and pipelined input may be parsed.
     Readable(ConnId),
     /// A client's pause for its message rate has ended.
-    RateAllows(ConnId),
+    RatePauseEnded(ConnId),
     /// The transport no longer needs the connection to be paused.
     Resumable(ConnId),
     /// A write was tried for a client that is catching up, or that may have too much unsent.
@@ -219,11 +219,11 @@ impl Transport {
     }
 
     /// The client's restriction, such as receive-only, if it lacks full access to its channel.
-    pub(crate) fn restriction(&self, conn: ConnId) -> Option<Only> {
+    pub(crate) fn restriction(&self, conn: ConnId) -> Option<Restriction> {
         self.sessions.get(conn)?.client()?.only
     }
 
-    pub(crate) fn restrict(&mut self, conn: ConnId, only: Option<Only>) {
+    pub(crate) fn restrict(&mut self, conn: ConnId, only: Option<Restriction>) {
         if let Some(Phase::Client(client)) = self.sessions.get_mut(conn).map(|session| &mut session.phase) {
             client.only = only;
         }
@@ -333,7 +333,7 @@ impl<'a> Connections<'a> {
         }
         session.on_flushed(self.cx.now, unsent, self.cx.config);
         // Its last response may have been in progress when the drain began.
-        if session.is_over() || self.cx.is_draining() && may_close_at_once(&session) {
+        if session.is_finished() || self.cx.is_draining() && may_close_at_once(&session) {
             self.remove(&mut session, true);
             return true;
         }
@@ -492,7 +492,7 @@ impl<'a> Connections<'a> {
             session.is_steady = true;
             session.framing =
                 if options.sends_sockjs { Framing::SOCKJS } else { Framing::new(false, options.sends_documents) };
-            session.framing.set_trust(Trust::of(!options.is_anonymous && options.only != Some(Only::Receives)));
+            session.framing.set_trust(Trust::of(!options.is_anonymous && options.only != Some(Restriction::Receives)));
             if options.is_stream {
                 this.state.http2.release_charge(conn);
                 session.heartbeat_seconds = this.state.response_options.timing(conn).heartbeat_seconds;
@@ -528,7 +528,7 @@ pub(crate) struct ClientOptions {
     pub(crate) sends_sockjs: bool,
     /// Whether scripts can see its heartbeats: an event stream has events instead of comments, and a tagged WebSocket a message.
     pub(crate) heartbeat_events: bool,
-    pub(crate) only: Option<Only>,
+    pub(crate) only: Option<Restriction>,
     /// Whether it has presented no credentials so far. See [`Transport::set_trust`].
     pub(crate) is_anonymous: bool,
 }

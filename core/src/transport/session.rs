@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::outflow::Outflow;
 use crate::api::Cors;
 use crate::auth::admission::MessageRate;
-use crate::auth::tokens::Only;
+use crate::auth::tokens::Restriction;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::AdapterId;
@@ -161,7 +161,7 @@ pub(crate) struct Client {
     /// Whether its messages may be compressed.
     pub inflates: bool,
     /// The client's restriction, if any. Stored in one byte to save memory per client.
-    pub only: Option<Only>,
+    pub only: Option<Restriction>,
     /// On an HTTP stream, whether heartbeats are sent as events.
     pub beats: bool,
     /// When it last showed activity by sending data or by reading it.
@@ -320,7 +320,7 @@ pub(crate) struct Session {
     /// Whether the remote end has shut down its sending side.
     pub ended: bool,
     /// Whether its deadline was already extended once because this node stalled.
-    pub spared: bool,
+    pub is_deadline_extended: bool,
     /// Whether this is an overflow connection, accepted near the file descriptor limit. It is closed after one
     /// response.
     pub is_overflow: bool,
@@ -351,7 +351,7 @@ impl Session {
             read_rate: ReadRate::new(now),
             pauses: Pauses::default(),
             ended: false,
-            spared: false,
+            is_deadline_extended: false,
             is_overflow: false,
             is_steady: false,
             input: InputState::Untracked,
@@ -454,7 +454,7 @@ impl Session {
     /// Restarts a timeout that expired while this node was stalled. Returns `false` if it was already restarted once or
     /// the connection is finished.
     pub(crate) fn postpone(&mut self, now: Time, config: &Config) -> bool {
-        if self.is_over() || std::mem::replace(&mut self.spared, true) {
+        if self.is_finished() || std::mem::replace(&mut self.is_deadline_extended, true) {
             return false;
         }
         self.read_rate.restart(now);
@@ -504,7 +504,7 @@ impl Session {
 
     /// Prepares for the next request.
     pub(crate) fn on_response(&mut self, now: Time) {
-        self.spared = false;
+        self.is_deadline_extended = false;
         self.phase = Phase::Head { scan: HeadScan::default(), since: now, idle: true };
     }
 
@@ -649,7 +649,7 @@ impl Session {
     }
 
     /// Returns whether both ends have finished sending.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         let is_finished = match &self.phase {
             Phase::Discarding(_) => self.ended,
             Phase::Closing(closing) => self.ended || closing.has_peer_closed,
@@ -676,7 +676,7 @@ impl Session {
             Phase::Body(arriving) => Some(arriving.rate.kept_until + config.handshake_timeout),
             Phase::Asked => None,
             Phase::Discarding(Some(until)) => return Some(*until),
-            Phase::Closing(closing) => return Some(if self.is_over() { Time::ZERO } else { closing.until }),
+            Phase::Closing(closing) => return Some(if self.is_finished() { Time::ZERO } else { closing.until }),
             Phase::Client(client) if self.framing.is_raw() => {
                 return client.deadline(client.beats.then_some(config.beat_interval));
             }

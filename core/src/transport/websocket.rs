@@ -4,7 +4,7 @@ use bytes::BytesMut;
 
 use super::session::{Client, Closing, InputState, Phase, Session};
 use super::{Connections, Transport};
-use crate::auth::tokens::Only;
+use crate::auth::tokens::Restriction;
 use crate::base::allowance::next_iteration;
 use crate::base::id::ConnId;
 use crate::base::time::Time;
@@ -66,7 +66,7 @@ pub(crate) enum Interrupt {
 /// A message and its publisher.
 pub(crate) struct Message<'m> {
     pub(crate) sender: &'m Sender,
-    pub(crate) only: Option<Only>,
+    pub(crate) only: Option<Restriction>,
     pub(crate) kind: Kind,
     pub(crate) payload: Payload<'m>,
 }
@@ -179,7 +179,7 @@ impl Connections<'_> {
         self.send(conn, bytes.freeze());
     }
 
-    /// Pauses a client whose read has left input unused, until [`TransportEvent::RateAllows`].
+    /// Pauses a client whose read has left input unused, until [`TransportEvent::RatePauseEnded`].
     pub(crate) fn pause_for_rate(&mut self, conn: ConnId, incoming: &Incoming) {
         let Some(session) = self.state.sessions.get_mut(conn) else { return };
         let is_limited = self.cx.config.message_rate_max > 0 && incoming.inflated < INFLATED_PER_READ;

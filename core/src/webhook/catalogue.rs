@@ -72,7 +72,7 @@ impl Hooks {
         let key = (channel, id);
         let Some(hook) = self.get(channel, id) else {
             let HookChange::Create(hook) = change else { return Err(Unchanged::Absent) };
-            if self.of(channel).count() >= hook.siblings_max() {
+            if self.of(channel).count() >= hook.hooks_per_channel_max() {
                 return Err(Unchanged::Full);
             }
             self.hooks.insert(key, Arc::new((**hook).clone()));

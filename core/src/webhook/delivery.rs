@@ -162,7 +162,7 @@ impl Delivery {
     }
 
     /// Returns whether `next_step` can make progress with messages up to the offset `last`. If not, the history need not be read.
-    pub(crate) fn is_curious(&self, now: Time, last: u64) -> bool {
+    pub(crate) fn needs_history_read(&self, now: Time, last: u64) -> bool {
         match self.stage {
             Stage::Idle => true,
             Stage::Gathering(until, full) => until <= now || last >= full,
@@ -321,7 +321,7 @@ impl Delivery {
     }
 
     /// Schedules a retry at the given time, because the cluster did not delete or disable the webhook.
-    pub(crate) fn goes_on(&mut self, until: Time) {
+    pub(crate) fn retry_after_failed_removal(&mut self, until: Time) {
         if self.stage == Stage::Ending {
             self.stage = Stage::Waiting(until);
         }

@@ -147,7 +147,7 @@ fn a_receiver_can_delay_retries_and_delete_the_webhook() {
     history.step(secs(72), &mut delivery, &hook);
     assert_eq!(delivery.on_response(secs(72), 1, RequestOutcome::Status(410, None), 0), Step::Delete);
     assert_eq!(history.next_step(secs(99), &mut delivery, &hook), Step::Rest(None));
-    delivery.goes_on(secs(100));
+    delivery.retry_after_failed_removal(secs(100));
     assert_eq!(history.step(secs(100), &mut delivery, &hook), messages(1), "delivery resumes if the deletion fails");
 }
 

@@ -134,7 +134,7 @@ impl Hook {
     }
 
     /// Returns the maximum number of webhooks that this webhook's channel can have.
-    pub(crate) fn siblings_max(&self) -> usize {
+    pub(crate) fn hooks_per_channel_max(&self) -> usize {
         if self.options.push.is_some() { HOOKS_PER_QUEUE_MAX } else { HOOKS_PER_CHANNEL_MAX }
     }
 

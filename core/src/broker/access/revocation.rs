@@ -99,7 +99,7 @@ impl TokenUsers {
         }
         match bus.catalogue.scoped_tokens().get(channel, token) {
             // The wall clock has been set back.
-            Some(known) if !known.is_over(bus.millis()) => self.arm(bus, channel, token),
+            Some(known) if !known.has_expired(bus.millis()) => self.arm(bus, channel, token),
             _ => _ = self.end(bus, channel, token),
         }
     }

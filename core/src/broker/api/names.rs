@@ -23,8 +23,8 @@ use crate::users::Principal;
 impl Broker {
     /// After `Access::Create`: whether a publish succeeds without creating the channel, because it has no subscribers and
     /// no history. Then call [`Broker::publish_absent`].
-    pub(crate) fn is_publish_dropped(&self, name: &ChannelName) -> bool {
-        open::is_publish_dropped(self.catalogue(), &self.settings.namespaces, name)
+    pub(crate) fn can_publish_without_channel(&self, name: &ChannelName) -> bool {
+        open::can_publish_without_channel(self.catalogue(), &self.settings.namespaces, name)
     }
 
     /// Whether messages for a name go to the bridge or to a wildcard.
@@ -34,7 +34,7 @@ impl Broker {
         is_matched || self.is_exported(name)
     }
 
-    /// After [`Broker::is_publish_dropped`]: passes the messages to the bridge and to wildcards. If it returns a publisher,
+    /// After [`Broker::can_publish_without_channel`]: passes the messages to the bridge and to wildcards. If it returns a publisher,
     /// `Notification::Published` follows, as after [`Broker::publish_batch`]. Otherwise the publish is complete.
     pub(crate) fn publish_absent<'m>(
         &mut self,

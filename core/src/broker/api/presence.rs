@@ -43,13 +43,13 @@ impl Broker {
     }
 
     /// Records which user or address makes the presence or occupancy query `key`, so that reads from Redis are shared fairly between
-    /// clients. Call [`Broker::end_list`] afterwards.
-    pub(crate) fn begin_list(&mut self, cx: &mut Cx, key: Key, grant: &Grant, from: IpAddr) {
+    /// clients. Call [`Broker::end_presence_query`] afterwards.
+    pub(crate) fn begin_presence_query(&mut self, cx: &mut Cx, key: Key, grant: &Grant, from: IpAddr) {
         quotas::add_request(&mut self.shared.bus(cx), key.0, grant, from);
     }
 
     /// Ends a query of presence or occupancy. No notification follows.
-    pub(crate) fn end_list(&mut self, cx: &mut Cx, key: Key) {
+    pub(crate) fn end_presence_query(&mut self, cx: &mut Cx, key: Key) {
         self.cancel(key);
         quotas::remove_client(&mut self.shared.bus(cx), key.0);
     }

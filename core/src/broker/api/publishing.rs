@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use crate::auth::account::Standing;
 use crate::auth::grant::Grant;
-use crate::auth::tokens::Only;
+use crate::auth::tokens::Restriction;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::access::quotas::{self, Headroom};
@@ -31,12 +31,12 @@ impl Broker {
         &mut self,
         cx: &mut Cx,
         sender: &Sender,
-        only: Option<Only>,
+        only: Option<Restriction>,
         kind: Kind,
         payload: Payload,
     ) -> bool {
         let result = match only {
-            Some(Only::Receives) => Err(PublishError::MayNotSend),
+            Some(Restriction::Receives) => Err(PublishError::MayNotSend),
             _ if self.shared.common.quotas.limits_messages() || payload.len() > quotas::SIZE_DEFAULT => {
                 self.publish_within_quotas(cx, sender, kind, payload)
             }
@@ -78,11 +78,11 @@ impl Broker {
         &mut self,
         cx: &mut Cx,
         sender: &Sender,
-        (only, standing): (Option<Only>, Standing),
+        (only, standing): (Option<Restriction>, Standing),
         message: NewMessage,
     ) -> bool {
         let result = match only {
-            Some(Only::Receives) => Err(PublishError::MayNotSend),
+            Some(Restriction::Receives) => Err(PublishError::MayNotSend),
             _ => quotas::check_subscriber(&mut self.shared.bus(cx), sender, standing, message.payload.len()).and_then(
                 |()| {
                     self.report_overdue_use(cx, sender);

@@ -71,7 +71,7 @@ impl Entrance {
 impl Bus<'_> {
     /// Adds the `steps` (requests to shard 0) of a starting subscription to the window. After a full batch, asks for an acknowledgement.
     #[inline]
-    pub(in crate::broker) fn count_arrival(&mut self, steps: usize) {
+    pub(in crate::broker) fn count_subscription_requests(&mut self, steps: usize) {
         let batch_size = self.scaled(STEPS_PER_BATCH);
         if !self.is_first_shard() && self.common.entrance.window.add(steps, batch_size) {
             self.send_to_shard(FIRST_SHARD, NodeCommand::BatchSent(CrowdWork::Arrivals));

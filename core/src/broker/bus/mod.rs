@@ -367,7 +367,7 @@ impl<'a> Bus<'a> {
 
     /// The last time at which this node refused all clients because it had no lease, or zero.
     pub(super) fn last_outage(&self) -> Time {
-        self.authority().last_outage(self.now, self.config.out_after())
+        self.authority().last_outage(self.now, self.config.self_eviction_delay())
     }
 
     pub(super) fn members(&self) -> &Members {
@@ -503,7 +503,7 @@ impl<'a> Bus<'a> {
 
     /// Whether a channel may be used although it is not in the catalogue.
     pub(super) fn is_ephemeral(&self, channel: ChannelId) -> bool {
-        channel.is_named() && self.common.allows_ephemeral
+        channel.is_hashed() && self.common.allows_ephemeral
     }
 
     /// The channel's slot in the subscription table, which is created if necessary. `None` if there is no such channel.
@@ -752,7 +752,7 @@ impl<'a> Bus<'a> {
             }
             Some(Recipient { adapter, sink: Sink::Adapter(_), .. }) => {
                 // The router queues the recipients of a batch one after another.
-                let is_repeated = matches!(self.router.inbox.front(), Some(Message::Command(NodeCommand::Caught(_, next))) if std::ptr::eq(&next[..], &frames[..]));
+                let is_repeated = matches!(self.router.inbox.front(), Some(Message::Command(NodeCommand::DeliverToAdapter(_, next))) if std::ptr::eq(&next[..], &frames[..]));
                 let batch = Batch { frames, before: None, time: self.millis(), is_repeated };
                 self.notify(Tag { adapter, key }, Notification::Messages(batch));
             }

@@ -31,7 +31,7 @@ impl Acknowledgements {
     }
 
     /// Returns true once that update may be acknowledged.
-    pub(in crate::broker) fn take_due_for_engine(&mut self) -> bool {
+    pub(in crate::broker) fn take_engine_acknowledgement(&mut self) -> bool {
         self.revocations == 0 && std::mem::take(&mut self.owes_engine)
     }
 

@@ -159,7 +159,7 @@ pub(in crate::broker) struct Openings {
 }
 
 /// Whether the channel does not exist, and a new one would have neither subscribers nor a history for a message.
-pub(in crate::broker) fn is_publish_dropped(
+pub(in crate::broker) fn can_publish_without_channel(
     catalogue: &Catalogue,
     namespaces: &Namespaces,
     name: &ChannelName,

@@ -19,7 +19,7 @@ pub(in crate::broker) struct Unshared {
 impl Unshared {
     /// Whether the siblings must see the current version before `command` is applied. If a revocation and its lifting arrived in one
     /// version, they would not close the user's connections.
-    pub(in crate::broker) fn must_precede(&self, command: &Command) -> bool {
+    pub(in crate::broker) fn must_share_before(&self, command: &Command) -> bool {
         self.has_revocation && matches!(command, Command::LiftRevocation { .. })
     }
 

@@ -110,7 +110,7 @@ impl Stage {
         if first_hop == FirstHop::Store {
             // A subscriber can have several batches in flight, which only their numbers tell apart.
             if is_subscriber { Stage::SubscriberStorage(bus.router.outgoing.last_number()) } else { Stage::Storage }
-        } else if bus.router.pending_assignments.has_of(client) {
+        } else if bus.router.pending_assignments.has_batch_from(client) {
             // The channel's owner may find no recipient.
             Stage::Assignment(Key::of(client))
         } else if awaited_shards > 0 {
@@ -439,7 +439,7 @@ impl Publishes {
             Stage::Assignment(client) => _ = self.by_client.insert((client, tag.key)),
             Stage::RoundTrips(_) => {
                 for to in &awaited_shards {
-                    bus.send(LinkMessage::Trip { to: *to, origin: bus.addr(), ticket: Ticket(tag.key.0) });
+                    bus.send(LinkMessage::Barrier { to: *to, origin: bus.addr(), ticket: Ticket(tag.key.0) });
                 }
             }
         }
@@ -470,7 +470,7 @@ impl Publishes {
         }
         let Some(matched) = recipients.map(|recipients| (name, recipients)) else { return false };
         let Some(to) = forwarding::publish(bus, matched, conn, frames.freeze()) else { return false };
-        bus.send(LinkMessage::Trip { to, origin: bus.addr(), ticket: Ticket(tag.key.0) });
+        bus.send(LinkMessage::Barrier { to, origin: bus.addr(), ticket: Ticket(tag.key.0) });
         let (channel, stage, count) = (ChannelId::NONE, Stage::RoundTrips(1), Count::Known(0));
         self.pending.insert(tag.key, Pending { adapter: tag.adapter, channel, stage, count });
         true
@@ -574,7 +574,7 @@ impl Publishes {
 
     /// A batch of this client was assigned. Returns its receipts if all its messages have their recipients now.
     pub(in crate::broker) fn take_assigned(&mut self, bus: &Bus, client: ClientId) -> Vec<Sent> {
-        if self.by_client.is_empty() || bus.router.pending_assignments.has_of(client) {
+        if self.by_client.is_empty() || bus.router.pending_assignments.has_batch_from(client) {
             return Vec::new();
         }
         let own = (Key::of(client), Key(0))..=(Key::of(client), Key(u64::MAX));

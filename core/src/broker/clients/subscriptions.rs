@@ -220,7 +220,7 @@ impl Subscriptions {
         self.pending.insert(key, Pending::new(bus, adapter, client, request, Some(slot), role));
         let steps = self.start(bus, channel, key, entry);
         if !has_waited {
-            bus.count_arrival(steps);
+            bus.count_subscription_requests(steps);
         }
         Some(Subscribing::Pending(key))
     }
@@ -235,7 +235,7 @@ impl Subscriptions {
             Some(slot) => {
                 let entry = bus.router.table.announce(slot, key.0, interest::acknowledgements_needed(bus, channel));
                 let steps = self.start(bus, channel, key, entry);
-                bus.count_arrival(steps);
+                bus.count_subscription_requests(steps);
             }
             None => {
                 self.settle(bus, readers, key, Verdict::Absent.into());
@@ -531,7 +531,7 @@ impl Subscriptions {
         let (grant, millis) = (&pending.request.grant, bus.millis());
         if let Some(token) = grant.token()
             && bus.catalogue.get(grant.channel()).is_some()
-            && bus.catalogue.scoped_tokens().get(grant.channel(), token).is_none_or(|token| token.is_over(millis))
+            && bus.catalogue.scoped_tokens().get(grant.channel(), token).is_none_or(|token| token.has_expired(millis))
             && let Some(adapter) = pending.adapter.take()
         {
             bus.notify(Tag { adapter, key }, Notification::Rejected(Rejection::TokenEnded));

@@ -128,7 +128,7 @@ fn announce_to_nodes(bus: &mut Bus, shard: ShardId, channel: ChannelId) {
     let Some(entry) = bus.slot(channel).and_then(|slot| bus.router.table.at(slot)) else { return };
     let is_known = match &mut entry.nodes().announcement {
         InterestState::Yes => true,
-        InterestState::Under(_, waiting) => {
+        InterestState::Pending(_, waiting) => {
             waiting.push(shard);
             false
         }
@@ -138,7 +138,7 @@ fn announce_to_nodes(bus: &mut Bus, shard: ShardId, channel: ChannelId) {
             true
         }
         state @ InterestState::No => {
-            *state = InterestState::Under(bus.common.known_nodes.clone(), vec![shard]);
+            *state = InterestState::Pending(bus.common.known_nodes.clone(), vec![shard]);
             bus.router.table.set_awaiting_nodes(channel, true);
             send_to_nodes(bus, || LinkMessage::Interest { channel });
             false
@@ -154,7 +154,7 @@ pub(in crate::broker) fn introduce(bus: &mut Bus, slots: Range<SlotIndex>) -> Ve
     let mut channels = Vec::new();
     let mut by_directory = vec![Vec::new(); bus.shards().into()];
     for slot in slots {
-        let Some(entry) = bus.router.table.at(slot).filter(|entry| entry.is_wanted_here()) else { continue };
+        let Some(entry) = bus.router.table.at(slot).filter(|entry| entry.has_interest_on_node()) else { continue };
         let state = &mut entry.nodes().announcement;
         if *state == InterestState::No {
             *state = InterestState::Yes;
@@ -174,7 +174,7 @@ pub(in crate::broker) fn introduce(bus: &mut Bus, slots: Range<SlotIndex>) -> Ve
 /// On shard 0: a node has acknowledged this node's interest, or has left.
 pub(in crate::broker) fn on_node_acknowledged(bus: &mut Bus, node: NodeSession, channel: ChannelId) {
     let Some(entry) = bus.entry(channel) else { return };
-    let InterestState::Under(missing, waiting) = &mut entry.nodes().announcement else { return };
+    let InterestState::Pending(missing, waiting) = &mut entry.nodes().announcement else { return };
     missing.remove(&node);
     if missing.is_empty() {
         let waiting = std::mem::take(waiting);
@@ -216,7 +216,7 @@ pub(in crate::broker) fn on_disinterest(bus: &mut Bus, peer: PeerId, channel: Ch
 fn withdraw_from_nodes(bus: &mut Bus, channel: ChannelId) {
     if bus.is_first_shard()
         && let Some(entry) = bus.entry(channel)
-        && !entry.is_wanted_here()
+        && !entry.has_interest_on_node()
         && let Some(nodes) = entry.nodes.as_mut().filter(|nodes| nodes.announcement == InterestState::Yes)
     {
         nodes.announcement = InterestState::No;

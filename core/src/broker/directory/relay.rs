@@ -45,9 +45,9 @@ pub(in crate::broker) fn forward(bus: &mut Bus, origin: ShardId, relay: Relay) -
 pub(in crate::broker) fn credit(bus: &mut Bus, origin: ShardId, weight: usize, full: Option<PeerId>) {
     let source = bus.router.windows.relay_peer(origin);
     match full {
-        Some(next) => bus.router.windows.keep_back(next, source, weight),
+        Some(next) => bus.router.windows.withhold_credit(next, source, weight),
         None => {
-            let credit = bus.router.windows.dealt(source, weight);
+            let credit = bus.router.windows.record_processed(source, weight);
             bus.give_credit(credit);
         }
     }

@@ -84,7 +84,7 @@ impl Broker {
     fn on_unicast(&mut self, cx: &mut Cx, peer: PeerId, from: ShardAddr, body: Unicast) -> Handled {
         let bus = &mut self.shared.bus(cx);
         match body {
-            Unicast::Named(message) => self.session.ephemeral.on_unicast(bus, from, message),
+            Unicast::Ephemeral(message) => self.session.ephemeral.on_unicast(bus, from, message),
             Unicast::Presence(message) => self.session.presence.on_unicast(bus, from, message),
             Unicast::Storage(message) => self.on_storage_message(cx, from.0, message),
             Unicast::History(_)
@@ -147,7 +147,7 @@ impl Broker {
         let slot = bus.router.table.find(channel);
         let full = slot.and_then(|slot| bus.router.relay_broadcast(slot, (channel, from), &body, bus.out));
         match body {
-            Broadcast::Named(message) => self.session.ephemeral.on_broadcast(bus, channel, from, message),
+            Broadcast::Ephemeral(message) => self.session.ephemeral.on_broadcast(bus, channel, from, message),
             Broadcast::Presence(message) => self.session.presence.on_broadcast(bus, channel, from, message),
             Broadcast::BridgeGap => bridge::report_gap_here(bus, channel),
         }

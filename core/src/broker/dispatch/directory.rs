@@ -61,7 +61,7 @@ impl Broker {
     /// A shard of this node has acknowledged that this shard has subscribers on the channel, so pending subscriptions may continue.
     pub(super) fn on_interest_acknowledged(&mut self, cx: &mut Cx, channel: ChannelId) {
         let bus = &mut self.shared.bus(cx);
-        for key in bus.router.table.noted(channel).into_iter().map(Key) {
+        for key in bus.router.table.on_interest_acknowledged(channel).into_iter().map(Key) {
             if !self.session.ephemeral.on_interest_known(bus, channel, key) {
                 self.clients.subscriptions.request_admission(bus, key);
             }

@@ -45,11 +45,11 @@ impl Broker {
                 next.is_none() && (router.authority.opened() != epoch || !self.session.postponed.is_empty())
             }
             // The payload is decoded where it enters the node.
-            (None, &LinkMessage::EncodedUnicast { to, from, ref note }) => {
-                return self.on_encoded_unicast(cx, peer, to, from, note);
+            (None, &LinkMessage::EncodedUnicast { to, from, ref payload }) => {
+                return self.on_encoded_unicast(cx, peer, to, from, payload);
             }
-            (None, &LinkMessage::EncodedBroadcast { channel, from, ref note }) => {
-                return self.on_encoded_broadcast(cx, channel, from, note);
+            (None, &LinkMessage::EncodedBroadcast { channel, from, ref payload }) => {
+                return self.on_encoded_broadcast(cx, channel, from, payload);
             }
             (None, _) => false,
         };
@@ -130,7 +130,7 @@ impl Broker {
 
             // Messages.
             LinkMessage::Publish { channel, from, back, frames } => {
-                return bus.router.land(channel, &frames, from, back, bus.out).into();
+                return bus.router.deliver_from_peer(channel, &frames, from, back, bus.out).into();
             }
             LinkMessage::Assign { channel, from, rule, count, number, epoch } => {
                 bus.owner_state(channel);
@@ -155,10 +155,10 @@ impl Broker {
                 }
             }
             LinkMessage::OriginGone { client } => bus.refuse(client, PublishError::OriginGone),
-            LinkMessage::Trip { to, origin: reply_to, ticket } if to != reply_to => {
-                bus.send(LinkMessage::Trip { to: reply_to, origin: reply_to, ticket })
+            LinkMessage::Barrier { to, origin: reply_to, ticket } if to != reply_to => {
+                bus.send(LinkMessage::Barrier { to: reply_to, origin: reply_to, ticket })
             }
-            LinkMessage::Trip { ticket, .. } => {
+            LinkMessage::Barrier { ticket, .. } => {
                 let sent = self.requests.publishes.on_round_trip(ticket);
                 self.send_receipts(cx, sent);
             }
@@ -168,7 +168,7 @@ impl Broker {
             }
 
             // Epochs.
-            LinkMessage::Held { step, session: node_session, epoch } => {
+            LinkMessage::StepStopped { step, session: node_session, epoch } => {
                 self.session.epochs.on_held(bus, peer, step, Position { node: node_session, epoch });
                 self.seal_if_ready(cx);
             }
@@ -191,7 +191,7 @@ impl Broker {
             | LinkMessage::Live { .. }
             | LinkMessage::Unfollow { .. }
             | LinkMessage::Fetch { .. }
-            | LinkMessage::Piece { .. }
+            | LinkMessage::LogChunk { .. }
             | LinkMessage::Replicate { .. }
             | LinkMessage::Replicated { .. }
             | LinkMessage::Drop { .. }

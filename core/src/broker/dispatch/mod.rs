@@ -150,9 +150,9 @@ impl Broker {
     fn give_credit(&mut self, cx: &mut Cx, peer: PeerId, weight: Option<usize>, handled: Handled) {
         match (handled, weight) {
             (Handled::Postponed, _) | (_, None) => {}
-            (Handled::Full(next), Some(bytes)) => self.shared.router.windows.keep_back(next, peer, bytes),
+            (Handled::Full(next), Some(bytes)) => self.shared.router.windows.withhold_credit(next, peer, bytes),
             (Handled::Done, Some(bytes)) => {
-                if let Some(credit) = self.shared.router.windows.dealt(peer, bytes) {
+                if let Some(credit) = self.shared.router.windows.record_processed(peer, bytes) {
                     self.shared.bus(cx).give_credit([credit]);
                 }
             }

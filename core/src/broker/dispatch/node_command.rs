@@ -185,7 +185,7 @@ impl Broker {
                 bus.request_control(ControlRequest::Operate { from, ticket, operation })
             }
             NodeCommand::Operated(ticket, result) => self.requests.control.on_operated(bus, ticket, result),
-            NodeCommand::RemoteHeld(step, node, epoch) => {
+            NodeCommand::RemoteStepStopped(step, node, epoch) => {
                 self.session.epochs.on_others_held(step, Position { node, epoch });
                 self.seal_if_ready(cx);
             }
@@ -199,7 +199,7 @@ impl Broker {
             NodeCommand::WakeGroup(channel) => self.clients.readers.wake_group(bus, channel),
             NodeCommand::StoreRequests => self.store.run_requests(bus),
             NodeCommand::DefinitionsApplied => bus.common.lacks_definitions = false,
-            NodeCommand::Caught(serial, frames) => bus.deliver(Key(serial), frames),
+            NodeCommand::DeliverToAdapter(serial, frames) => bus.deliver(Key(serial), frames),
             NodeCommand::Measure(ticket) => bus.request_control(ControlRequest::Measure { from, ticket }),
             NodeCommand::Measured(ticket, metrics) => self.requests.control.on_measured(bus, ticket, &metrics),
         }

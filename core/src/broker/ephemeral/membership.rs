@@ -165,7 +165,7 @@ impl EphemeralChannels {
             EphemeralUnicast::Occupies(channel, is_known, ephemeral.namespace.to_string(), ephemeral.name.clone()),
         );
         for (client, member) in ephemeral.members_on(bus.addr()) {
-            bus.unicast(None, owner, EphemeralUnicast::Came(channel, is_known, client, member.user.clone()));
+            bus.unicast(None, owner, EphemeralUnicast::MemberJoined(channel, is_known, client, member.user.clone()));
         }
     }
 

@@ -330,7 +330,7 @@ impl EphemeralChannels {
             Entry::Announce => {
                 self.scheduler.spend(bus.now, broadcast_work(bus));
                 interest::announce(bus, channel);
-                bus.count_arrival(1);
+                bus.count_subscription_requests(1);
             }
             Entry::Wait => {}
         }
@@ -391,7 +391,7 @@ impl EphemeralChannels {
         let is_internal = ephemeral.is_internal();
         if has_presence {
             self.apply_membership(bus, channel);
-            self.send_to_owner(bus, channel, || EphemeralUnicast::Went(channel, client));
+            self.send_to_owner(bus, channel, || EphemeralUnicast::MemberLeft(channel, client));
             bus.broadcast(None, channel, client, EphemeralBroadcast::Left);
         }
         bus.flush();
@@ -459,9 +459,9 @@ impl EphemeralChannels {
             EphemeralBroadcast::Left => self.on_member_left(bus, channel, from),
             EphemeralBroadcast::Event(..)
             | EphemeralBroadcast::Terminate
-            | EphemeralBroadcast::Said(_)
-            | EphemeralBroadcast::Takes(..)
-            | EphemeralBroadcast::TakesNoMore(..) => {
+            | EphemeralBroadcast::SessionInput(_)
+            | EphemeralBroadcast::PollAttached(..)
+            | EphemeralBroadcast::PollDetached(..) => {
                 bus.emit(BrokerEvent::Ephemeral(EphemeralEvent::Broadcast(channel, message)));
             }
         }
@@ -470,25 +470,25 @@ impl EphemeralChannels {
     pub(super) fn on_unicast(&mut self, bus: &mut Bus, from: ShardAddr, unicast: EphemeralUnicast) {
         match unicast {
             EphemeralUnicast::QueryMembers(ticket, channel) => self.send_members(bus, from, ticket, channel),
-            EphemeralUnicast::Who(presence::SYNC_TICKET, channel, more, members) => {
+            EphemeralUnicast::Members(presence::SYNC_TICKET, channel, more, members) => {
                 self.on_sync_response(bus, from, channel, more, members)
             }
             EphemeralUnicast::Occupies(..)
             | EphemeralUnicast::Vacates(_)
-            | EphemeralUnicast::Came(..)
-            | EphemeralUnicast::Went(..)
+            | EphemeralUnicast::MemberJoined(..)
+            | EphemeralUnicast::MemberLeft(..)
             | EphemeralUnicast::LostWithOwner(..) => {
                 if let Some(occupancy) = &mut self.occupancy {
                     occupancy.on_report(bus, self.sweep.changes(), from, unicast);
                 }
             }
-            EphemeralUnicast::Who(..)
+            EphemeralUnicast::Members(..)
             | EphemeralUnicast::QueryChannels(..)
             | EphemeralUnicast::Channels(..)
-            | EphemeralUnicast::Keep(..)
+            | EphemeralUnicast::CacheEvent(..)
             | EphemeralUnicast::QueryCached(..)
             | EphemeralUnicast::Cached(..)
-            | EphemeralUnicast::Give(..) => {
+            | EphemeralUnicast::SessionOutput(..) => {
                 bus.emit(BrokerEvent::Ephemeral(EphemeralEvent::Unicast(from, unicast)));
             }
         }

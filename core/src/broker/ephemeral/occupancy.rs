@@ -103,8 +103,8 @@ impl Occupancy {
     ) {
         let (EphemeralUnicast::Occupies(channel, ..)
         | EphemeralUnicast::Vacates(channel)
-        | EphemeralUnicast::Came(channel, ..)
-        | EphemeralUnicast::Went(channel, _)
+        | EphemeralUnicast::MemberJoined(channel, ..)
+        | EphemeralUnicast::MemberLeft(channel, _)
         | EphemeralUnicast::LostWithOwner(channel, _)) = report
         else {
             return debug_assert!(false, "{report:?} is not about occupancy");
@@ -133,11 +133,11 @@ impl Occupancy {
         }
         let Some(occupied) = self.channels.get_mut(&channel) else { return };
         let change = match report {
-            EphemeralUnicast::Came(_, is_known, client, user) => {
+            EphemeralUnicast::MemberJoined(_, is_known, client, user) => {
                 let added = occupied.members.enter(client, Arc::new(Member { user, info: None }));
                 added.filter(|_| !is_known).map(|member| OccupancyChange::UserAdded(member.user.clone()))
             }
-            EphemeralUnicast::Went(_, client) => {
+            EphemeralUnicast::MemberLeft(_, client) => {
                 occupied.members.leave(client).map(|member| OccupancyChange::UserRemoved(member.user.clone()))
             }
             EphemeralUnicast::LostWithOwner(_, user) => {
@@ -194,7 +194,7 @@ mod tests {
     #[test]
     fn a_channel_that_moves_back_does_not_keep_its_earlier_members() {
         let mut occupancy = Occupancy::default();
-        let channel = ChannelId::named([1; 12]);
+        let channel = ChannelId::of_hash([1; 12]);
         let changes = MembershipChanges { generation: 0, ended: &[] };
         Rig::new(1).call(|broker, cx| {
             let bus = &mut broker.shared.bus(cx);
@@ -210,7 +210,12 @@ mod tests {
                     from,
                     EphemeralUnicast::Occupies(channel, is_known, "3".into(), "presence-a".into()),
                 );
-                occupancy.on_report(bus, changes, from, EphemeralUnicast::Came(channel, is_known, client, user.into()));
+                occupancy.on_report(
+                    bus,
+                    changes,
+                    from,
+                    EphemeralUnicast::MemberJoined(channel, is_known, client, user.into()),
+                );
             }
         });
         occupancy.drop_moved();

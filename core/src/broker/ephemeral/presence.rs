@@ -87,7 +87,7 @@ impl EphemeralChannels {
             self.get(channel).map(|ephemeral| ephemeral.members_on(bus.addr())).unwrap_or_default().into_iter();
         loop {
             let part = rest.by_ref().take(bus.list_max()).collect();
-            bus.unicast(None, to, EphemeralUnicast::Who(ticket, channel, rest.len() > 0, part));
+            bus.unicast(None, to, EphemeralUnicast::Members(ticket, channel, rest.len() > 0, part));
             if rest.len() == 0 {
                 return;
             }
@@ -206,7 +206,9 @@ impl EphemeralChannels {
             let client = waiting.client;
             bus.flush();
             bus.router.table.activate(slot, client.serial, waiting.sink.receiver());
-            self.send_to_owner(bus, channel, || EphemeralUnicast::Came(channel, false, client, member.user.clone()));
+            self.send_to_owner(bus, channel, || {
+                EphemeralUnicast::MemberJoined(channel, false, client, member.user.clone())
+            });
             bus.broadcast(None, channel, client, EphemeralBroadcast::Joined(Arc::clone(member)));
             if let Some(list) = &list {
                 work += broadcast_work(bus) + list.len() / BYTES_PER_WORK;

@@ -21,7 +21,7 @@ use crate::codec::batch_keys::BatchKeys;
 use crate::codec::end::{END_BYTES, END_FRAME, has_end, is_end};
 use crate::codec::frame;
 use crate::model::channel::Retention;
-use crate::peer_message::{Key, Page, PageBatch, Piece, Ticket, Wanted};
+use crate::peer_message::{Key, LogChunk, Page, PageBatch, Ticket, Wanted};
 
 /// How long an idle history retains its *sender counters*, the batch numbers of each publishing shard. They detect retried batches, which
 /// arrive within seconds of a failover.
@@ -488,36 +488,36 @@ impl HistoryLog {
     }
 
     /// Returns the chunk of a log transfer that follows `sent`. The first chunk includes the deduplication state.
-    pub(crate) fn piece(&self, sent: Option<u64>) -> Piece {
+    pub(crate) fn piece(&self, sent: Option<u64>) -> LogChunk {
         let after = sent.unwrap_or(self.first() - 1);
         let (batches, frames, (after, upto)) = self.copy_range(after, self.last, CHUNK_MESSAGES, PAGE_BYTES, false);
         let (seen, keys) =
             if sent.is_none() { (self.senders.export(), self.keys.export()) } else { Default::default() };
         // The remaining messages may have expired during the transfer.
         let (is_first, is_last) = (sent.is_none(), upto == self.last || frames.is_empty());
-        Piece { log_id: self.log_id, last: self.last, after, is_first, is_last, seen, keys, batches, frames }
+        LogChunk { log_id: self.log_id, last: self.last, after, is_first, is_last, seen, keys, batches, frames }
     }
 
     /// Creates a log from the first chunk of a transfer. `records` have arrived before it.
-    pub(crate) fn of_piece(piece: &Piece, records: Keys) -> Self {
-        let mut log = HistoryLog::new(piece.log_id);
+    pub(crate) fn of_chunk(chunk: &LogChunk, records: Keys) -> Self {
+        let mut log = HistoryLog::new(chunk.log_id);
         log.keys = records;
-        log.last = piece.after;
-        log.senders = Senders::import(&piece.seen, piece.last);
-        for Key { key, offset, since } in &piece.keys {
+        log.last = chunk.after;
+        log.senders = Senders::import(&chunk.seen, chunk.last);
+        for Key { key, offset, since } in &chunk.keys {
             log.keys.record(*key, *offset, *since);
         }
         log
     }
 
     /// Appends the messages of a chunk.
-    pub(crate) fn add(&mut self, piece: &Piece) {
-        if piece.after != self.last {
-            self.discard_through(piece.after);
+    pub(crate) fn add(&mut self, chunk: &LogChunk) {
+        if chunk.after != self.last {
+            self.discard_through(chunk.after);
         }
         let mut at = 0;
-        for PageBatch { from, time, born, bytes } in &piece.batches {
-            let frames = piece.frames.get(at..at + bytes).unwrap_or_default();
+        for PageBatch { from, time, born, bytes } in &chunk.batches {
+            let frames = chunk.frames.get(at..at + bytes).unwrap_or_default();
             at += bytes;
             let count = frame::count(frames) as u64;
             let (first, frames) = (self.last + 1, Bytes::copy_from_slice(frames));
@@ -525,8 +525,8 @@ impl HistoryLog {
             let allocated = BATCH_OVERHEAD + frames.len();
             self.push(LoggedBatch { first, last: self.last, from: *from, time: *time, born: *born, allocated, frames });
         }
-        if piece.is_last && piece.last != self.last {
-            self.discard_through(piece.last);
+        if chunk.is_last && chunk.last != self.last {
+            self.discard_through(chunk.last);
         }
     }
 
@@ -757,14 +757,14 @@ mod tests {
                 whole.append_batch(&origin, FROM, &frames, at(20_000), 9);
             }
             whole.trim(Retention { size, ..ALL }, at(20_000), whole.last, usize::MAX);
-            let mut piece = whole.piece(None);
-            let mut other = HistoryLog::of_piece(&piece, Keys::default());
+            let mut chunk = whole.piece(None);
+            let mut other = HistoryLog::of_chunk(&chunk, Keys::default());
             loop {
-                other.add(&piece);
-                if piece.is_last {
+                other.add(&chunk);
+                if chunk.is_last {
                     break;
                 }
-                piece = whole.piece(Some(other.last));
+                chunk = whole.piece(Some(other.last));
             }
             let shown = |log: &HistoryLog| {
                 let frames: Vec<u8> = log.batches.iter().flat_map(|batch| batch.frames.to_vec()).collect();

@@ -17,7 +17,7 @@ use crate::redis::Content;
 impl Broker {
     /// On shard 0: applies a committed change of the catalogue. Call [`Broker::share_catalogue`] before handling anything else.
     pub(crate) fn change_catalogue(&mut self, cx: &mut Cx, number: u64, command: Command) -> Outcome {
-        if self.changes.unshared.must_precede(&command) {
+        if self.changes.unshared.must_share_before(&command) {
             self.share_catalogue(cx, 0);
         }
         if let Command::Delete { id, why } = command {
@@ -151,7 +151,7 @@ impl Broker {
         if let Some(number) = self.changes.acknowledgements.end_revocation() {
             self.send_command(cx, FIRST_SHARD, NodeCommand::Applied(number));
         }
-        if self.changes.acknowledgements.take_due_for_engine() {
+        if self.changes.acknowledgements.take_engine_acknowledgement() {
             self.shared.bus(cx).send_to_engine(Content::RevocationsApplied);
         }
     }

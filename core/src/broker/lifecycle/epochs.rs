@@ -76,7 +76,8 @@ impl Broker {
         bus.router.outbox.retain(|(to, _)| !ended.contains(to));
         for node in &ended {
             // A node that is cut off keeps its clients for a while after its eviction.
-            let lingers_for = if bus.members().is_lingering(*node) { bus.config.out_after() } else { Duration::ZERO };
+            let lingers_for =
+                if bus.members().is_lingering(*node) { bus.config.self_eviction_delay() } else { Duration::ZERO };
             bus.common.last_departure = bus.common.last_departure.max(bus.now + lingers_for);
             bus.emit(BrokerEvent::NodeEnded(*node));
             rechecks.on_nodes_ended(bus, &[*node]);

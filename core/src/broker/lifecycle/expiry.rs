@@ -24,7 +24,9 @@ impl Broker {
             return self.requests.expiries.finish(bus, channel);
         }
         match waiting_feeds(bus, channel, active).as_slice() {
-            _ if bus.catalogue.is(channel, |channel| channel.queue().is_some()) => self.store.query_held(bus, channel),
+            _ if bus.catalogue.is(channel, |channel| channel.queue().is_some()) => {
+                self.store.query_must_not_expire(bus, channel)
+            }
             [] => self.finish_expiry(cx, channel, cx.now, false),
             feeds => self.store.query_awaited(bus, channel, feeds),
         }

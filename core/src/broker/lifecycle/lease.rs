@@ -13,7 +13,7 @@ use crate::redis::{Content, RowsRequest};
 
 impl Broker {
     pub(in crate::broker) fn on_lease(&mut self, cx: &mut Cx, until: Time) {
-        self.shared.router.authority.renew(cx.now, until, cx.config.out_after());
+        self.shared.router.authority.renew(cx.now, until, cx.config.self_eviction_delay());
         // The lease comes back after an outage in which the node was not evicted.
         let epoch = self.members().epoch();
         if cx.now < until && self.shared.router.authority.resume(epoch) {
@@ -30,7 +30,7 @@ impl Broker {
     /// reconnect. All other state stays until the control plane reports an eviction.
     #[inline]
     pub(crate) fn check_lease(&mut self, cx: &Cx) -> bool {
-        self.shared.router.authority.suspend_if_expired(cx.now, || cx.config.out_after())
+        self.shared.router.authority.suspend_if_expired(cx.now, || cx.config.self_eviction_delay())
     }
 
     /// Completes the requests that would wait for other nodes without a timeout. A pending publish keeps waiting for its own
@@ -106,7 +106,7 @@ impl Broker {
             if let Some(bytes) = message.data()
                 && peer != PeerId::Shard(bus.shard())
             {
-                let credit = bus.router.windows.dealt(peer, bytes);
+                let credit = bus.router.windows.record_processed(peer, bytes);
                 bus.give_credit(credit);
             }
         }

@@ -33,7 +33,7 @@ impl Router {
         if self.membership.is_owner(channel)
             && self.may_decide(now)
             && !self.pending_assignments.is_held()
-            && !self.pending_assignments.has_of(from)
+            && !self.pending_assignments.has_batch_from(from)
         {
             let memory = std::mem::take(&mut self.assignments);
             let result = self.next_assignments(channel, kind, from, count, memory);
@@ -162,7 +162,7 @@ impl Router {
     pub(super) fn reply(&mut self, sender: Sender, frames: Bytes, out: &mut Actions) {
         let Sender { client: from, conn, channel, .. } = sender;
         let mut origins = std::mem::take(&mut self.origins);
-        if self.pending_assignments.has_of(from) {
+        if self.pending_assignments.has_batch_from(from) {
             let count = origins.len();
             self.pending_assignments
                 .add(WaitingBatch { channel, from, awaited: Awaited::Earlier(origins), frames }, count);

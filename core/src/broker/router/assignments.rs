@@ -16,7 +16,7 @@ const BATCH_OVERHEAD: usize = 128;
 
 #[cfg(test)]
 thread_local! {
-    /// The calls of [`PendingAssignments::has_of`].
+    /// The calls of [`PendingAssignments::has_batch_from`].
     pub(in crate::broker) static LOOKUPS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
@@ -147,7 +147,7 @@ impl PendingAssignments {
     }
 
     /// Returns whether a local client has a pending batch.
-    pub(crate) fn has_of(&self, client: ClientId) -> bool {
+    pub(crate) fn has_batch_from(&self, client: ClientId) -> bool {
         #[cfg(test)]
         LOOKUPS.set(LOOKUPS.get() + 1);
         self.newest.contains_key(&client.serial)
@@ -255,10 +255,10 @@ mod tests {
         assert_eq!(pending.take(2).len(), 1);
         assert!(pending.take(2).is_empty() && pending.take(0).is_empty() && pending.take(4).is_empty());
         assert_eq!(pending.open(), [1, 3]);
-        assert!(pending.has_of(client(1)) && !pending.has_of(client(2)));
+        assert!(pending.has_batch_from(client(1)) && !pending.has_batch_from(client(2)));
         pending.take(1);
         pending.take(3);
-        assert!(pending.is_empty() && !pending.has_of(client(1)));
+        assert!(pending.is_empty() && !pending.has_batch_from(client(1)));
         assert_eq!(add(&mut pending, pull(1)), 4);
         pending.clear();
         assert_eq!(add(&mut pending, pull(1)), 5);
@@ -277,7 +277,7 @@ mod tests {
         assert!(pending.take(3).is_empty(), "replies are never assigned");
         assert_eq!(pending.take(first), [pull(1), replies(1), replies(1)]);
         assert_eq!(pending.take(last), [pull(1), replies(1)]);
-        assert!(!pending.has_of(client(1)) && pending.has_of(client(2)));
+        assert!(!pending.has_batch_from(client(1)) && pending.has_batch_from(client(2)));
     }
 
     #[test]

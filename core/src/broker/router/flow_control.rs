@@ -130,7 +130,7 @@ impl Windows {
     }
 
     /// Records that `bytes` from `peer` were processed. Returns the credit to grant once it exceeds a quarter window.
-    pub(crate) fn dealt(&mut self, peer: PeerId, bytes: usize) -> Option<Credit> {
+    pub(crate) fn record_processed(&mut self, peer: PeerId, bytes: usize) -> Option<Credit> {
         let quarter = self.size / 4;
         let owed = &mut self.window(peer)?.owed;
         *owed += bytes;
@@ -138,7 +138,7 @@ impl Windows {
     }
 
     /// Withholds credit for `bytes` from `source` until the full window to `peer` has drained.
-    pub(crate) fn keep_back(&mut self, peer: PeerId, source: PeerId, bytes: usize) {
+    pub(crate) fn withhold_credit(&mut self, peer: PeerId, source: PeerId, bytes: usize) {
         if let Some(window) = self.window(peer) {
             window.withheld.push(Withheld { source, bytes });
         }
@@ -165,7 +165,10 @@ impl Windows {
     }
 
     fn release(&mut self, resumed: BTreeSet<ConnId>, withheld: Vec<Withheld>) -> (Vec<ConnId>, Vec<Credit>) {
-        let credits = withheld.into_iter().filter_map(|withheld| self.dealt(withheld.source, withheld.bytes)).collect();
+        let credits = withheld
+            .into_iter()
+            .filter_map(|withheld| self.record_processed(withheld.source, withheld.bytes))
+            .collect();
         (resumed.into_iter().filter(|conn| !self.is_paused(*conn)).collect(), credits)
     }
 }
@@ -210,7 +213,7 @@ mod tests {
     fn withheld_credit_is_granted_when_the_next_hop_drains() {
         let mut windows = Windows::new(3, 1_000);
         assert!(windows.sent(TWO, 2_128));
-        windows.keep_back(TWO, ONE, 700);
+        windows.withhold_credit(TWO, ONE, 700);
         assert!(windows.credited(TWO, 1_000).1.is_empty());
         assert_eq!(windows.credited(TWO, 1_128).1, [(ONE, 700)]);
     }
@@ -221,7 +224,7 @@ mod tests {
         let conn = ConnId { index: 1, generation: 0 };
         assert!(windows.sent(node, 2_128));
         windows.pause(node, conn);
-        windows.keep_back(node, ONE, 700);
+        windows.withhold_credit(node, ONE, 700);
         assert_eq!(windows.remove_node(NodeSession(9)), (vec![conn], vec![(ONE, 700)]));
         assert!(!windows.is_full(node));
     }

@@ -129,7 +129,7 @@ impl Membership {
             return FIRST_SHARD;
         }
         // An adapter may pair two ephemeral channels by the last bit of their ids. A message to both then wakes only one shard.
-        let bits = if channel.is_named() { channel.bits() & !1 } else { channel.bits() };
+        let bits = if channel.is_hashed() { channel.bits() & !1 } else { channel.bits() };
         owner_shard(ChannelId::from_bits(bits, ChannelId::GROUP_DIGITS_MAX), self.shards)
     }
 

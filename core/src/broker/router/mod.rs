@@ -1,6 +1,6 @@
 //! A shard's data plane: turns published messages into socket writes and peer messages.
 //!
-//! [`Router::publish_borrowed`] runs on the publisher's shard, and [`Router::land`] and [`Router::deliver`] on the subscribers'
+//! [`Router::publish_borrowed`] runs on the publisher's shard, and [`Router::deliver_from_peer`] and [`Router::deliver`] on the subscribers'
 //! shards. Only flow control credit and reports of undeliverable replies travel upstream. For round-robin patterns, the
 //! publisher's shard holds the messages until the channel's owner has assigned them (`Router::assign`,
 //! `Router::on_assigned`). A publisher that is not subscribed sends through the channel's *directory*, the shard that knows where it has
@@ -388,7 +388,9 @@ impl Router {
                 match sender.encoding {
                     Encoding::Frames if !frame::is_annotated(&frames) => {}
                     Encoding::Held => {
-                        return self.inbox.push_back(NodeCommand::Caught(sender.client.serial, frames).into());
+                        return self
+                            .inbox
+                            .push_back(NodeCommand::DeliverToAdapter(sender.client.serial, frames).into());
                     }
                     encoding => {
                         self.encoder.write(Some(&sender.channel), &mut frames, encoding, HistoryPosition::Unstored)
@@ -534,7 +536,7 @@ impl Router {
             let bytes = match receiver.encoding {
                 Encoding::Frames => plain.clone(),
                 Encoding::Held => {
-                    self.inbox.push_back(NodeCommand::Caught(*serial, frames.clone()).into());
+                    self.inbox.push_back(NodeCommand::DeliverToAdapter(*serial, frames.clone()).into());
                     continue;
                 }
                 encoding => cache.get(encoding),
@@ -572,7 +574,7 @@ impl Router {
 
     /// Delivers a batch from another shard or node. Shard 0 also relays it, as [`Router::relay_to_peers`] describes.
     /// Returns a peer whose window is now full, if any.
-    pub(crate) fn land(
+    pub(crate) fn deliver_from_peer(
         &mut self,
         channel: ChannelId,
         frames: &Bytes,
@@ -655,7 +657,9 @@ impl Router {
                 self.metrics.messages_out(count as u64, frames.len());
                 match receiver.encoding {
                     Encoding::Frames if !frame::is_annotated(&frames) => {}
-                    Encoding::Held => return self.inbox.push_back(NodeCommand::Caught(to.serial, frames).into()),
+                    Encoding::Held => {
+                        return self.inbox.push_back(NodeCommand::DeliverToAdapter(to.serial, frames).into());
+                    }
                     encoding => {
                         let channel = slot.and_then(|slot| self.table.at(slot)).map(|entry| &entry.id);
                         self.encoder.write(channel, &mut frames, encoding, HistoryPosition::Unstored);
@@ -664,7 +668,7 @@ impl Router {
                 out.emit(Effect::Send { conn: receiver.conn, bytes: frames });
             }
             None if self.is_publish_only(address) => {
-                self.inbox.push_back(NodeCommand::Caught(to.serial, frames).into())
+                self.inbox.push_back(NodeCommand::DeliverToAdapter(to.serial, frames).into())
             }
             None => {
                 for _ in 0..count {

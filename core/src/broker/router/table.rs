@@ -64,7 +64,7 @@ pub(crate) enum InterestState {
     #[default]
     No,
     /// The nodes that have yet to acknowledge it, and the local shards to notify once they have.
-    Under(BTreeSet<NodeSession>, Vec<ShardId>),
+    Pending(BTreeSet<NodeSession>, Vec<ShardId>),
     /// All nodes have acknowledged the interest.
     Yes,
 }
@@ -254,7 +254,7 @@ impl ChannelEntry {
     }
 
     /// Returns whether any shard of this node has active or pending subscriptions.
-    pub(crate) fn is_wanted_here(&self) -> bool {
+    pub(crate) fn has_interest_on_node(&self) -> bool {
         self.is_announced() || !self.siblings.is_empty()
     }
 
@@ -267,7 +267,10 @@ impl ChannelEntry {
                 && nodes.announcement == InterestState::No
         };
         let is_empty = self.receivers.is_empty() && self.pending == 0 && self.awaiting_acks.is_empty();
-        is_empty && !self.is_wanted_here() && !self.has_remote_subscribers && self.nodes.as_deref().is_none_or(is_quiet)
+        is_empty
+            && !self.has_interest_on_node()
+            && !self.has_remote_subscribers
+            && self.nodes.as_deref().is_none_or(is_quiet)
     }
 
     /// Returns whether the channel may have a subscriber other than `sender`.
@@ -532,7 +535,7 @@ impl SubscriptionTable {
     }
 
     /// Records an acknowledgement of this shard's interest. The last one returns the clients that can now proceed.
-    pub(crate) fn noted(&mut self, id: ChannelId) -> Vec<u64> {
+    pub(crate) fn on_interest_acknowledged(&mut self, id: ChannelId) -> Vec<u64> {
         let Some(entry) = self.find(id).and_then(|slot| self.at(slot)) else { return Vec::new() };
         match entry.announced {
             Announced::Pending(left) if left > 1 => entry.announced = Announced::Pending(left - 1),
@@ -628,8 +631,8 @@ mod tests {
         let slot = table.find_or_insert(id, &channel(Pattern::PubSub), Time::ZERO);
         assert_eq!(table.enter(slot, 1, 2), Entry::Announce);
         assert_eq!(table.enter(slot, 2, 2), Entry::Wait);
-        assert_eq!(table.noted(id), [0u64; 0]);
-        assert_eq!(table.noted(id), [1, 2]);
+        assert_eq!(table.on_interest_acknowledged(id), [0u64; 0]);
+        assert_eq!(table.on_interest_acknowledged(id), [1, 2]);
         assert_eq!(table.enter(slot, 3, 2), Entry::Ready);
     }
 

@@ -159,8 +159,8 @@ impl HistoryStore {
     }
 
     /// On a queue's owner: asks whether it is paused, or has tasks that wait for a webhook. [`StoreEvent::Awaited`] follows.
-    pub(in crate::broker) fn query_held(&mut self, bus: &mut Bus, queue: ChannelId) {
-        self.disk.query_held(bus, queue);
+    pub(in crate::broker) fn query_must_not_expire(&mut self, bus: &mut Bus, queue: ChannelId) {
+        self.disk.query_must_not_expire(bus, queue);
     }
 
     /// A history that this shard has started to serve may have messages that wait.

@@ -15,7 +15,7 @@ use crate::broker::router::table::ChannelEntry;
 use crate::model::catalogue::Catalogue;
 use crate::model::channel::Channel;
 use crate::peer_message::engine::OpenCaller;
-use crate::peer_message::{LinkMessage, Question, Ticket, Unicast};
+use crate::peer_message::{LinkMessage, PageRequest, Ticket, Unicast};
 
 /// Appends a batch that has no connection to pause, and returns its number. [`StoreEvent::Stored`] follows. The batches of clients
 /// take the same path from [`Router::store`](crate::broker::router::Router::store).
@@ -32,8 +32,8 @@ pub(in crate::broker) fn read(bus: &mut Bus, read: Read, account: Option<Account
     match Kind::of(bus.catalogue, channel) {
         _ if !bus.is_epoch_open() => {}
         Kind::Memory => {
-            let question = Box::new(Question { from: bus.addr(), ticket, wanted });
-            bus.send(LinkMessage::Read { channel, epoch: bus.epoch(), question });
+            let request = Box::new(PageRequest { from: bus.addr(), ticket, wanted });
+            bus.send(LinkMessage::Read { channel, epoch: bus.epoch(), request });
         }
         Kind::Disk | Kind::Redis => bus.router.request_store(StoreRequest::Read(read, account)),
     }

@@ -55,7 +55,10 @@ impl Rig {
         let epoch = self.broker.members().epoch();
         for node_session in (2..=number).map(NodeSession) {
             for step in [Step::Decide, Step::Send] {
-                self.receive(PeerId::Node(node_session), LinkMessage::Held { step, session: node_session, epoch });
+                self.receive(
+                    PeerId::Node(node_session),
+                    LinkMessage::StepStopped { step, session: node_session, epoch },
+                );
             }
         }
     }
@@ -296,7 +299,13 @@ fn a_handover_that_falls_behind_exceeds_its_window_unless_its_histories_are_larg
                 rig.next_iteration();
                 rig.notifications();
             }
-            rig.broker.shared.router.outbox.iter().filter(|(_, sent)| matches!(sent, LinkMessage::Piece { .. })).count()
+            rig.broker
+                .shared
+                .router
+                .outbox
+                .iter()
+                .filter(|(_, sent)| matches!(sent, LinkMessage::LogChunk { .. }))
+                .count()
         });
         assert_eq!(moving, expected);
     }
@@ -433,10 +442,10 @@ fn subscribers_that_arrive_between_epochs_get_their_first_pages_in_turns_on_a_qu
     let mut admitted = 0;
     rig.finish_in_steps(grants.len(), |rig, _| {
         for (_, message) in std::mem::take(rig.broker.outbox()) {
-            if let LinkMessage::Read { channel, epoch, question } = message {
+            if let LinkMessage::Read { channel, epoch, request } = message {
                 let log = history::HistoryLog::new(LogId::of_bits(1));
-                let page = Box::new(log.page(question.ticket, &question.wanted, 0, rig.now));
-                rig.receive(OTHER, LinkMessage::Page { to: question.from, channel, epoch, page });
+                let page = Box::new(log.page(request.ticket, &request.wanted, 0, rig.now));
+                rig.receive(OTHER, LinkMessage::Page { to: request.from, channel, epoch, page });
             }
         }
         admitted += rig.notifications().iter().filter(|one| matches!(one, Notification::Admitted(_))).count();

@@ -89,7 +89,7 @@ fn messages_of_newer_versions_are_queued_without_a_link() {
         }
         // Older protocol versions do not have this message.
         let addr = (session(2), crate::base::id::ShardId(0));
-        let trip = LinkMessage::Trip { to: addr, origin: addr, ticket: crate::peer_message::Ticket(7) };
+        let trip = LinkMessage::Barrier { to: addr, origin: addr, ticket: crate::peer_message::Ticket(7) };
         assert!(harness.at(1, |links, now, _| links.send_message(now, session(2), &trip)));
         harness.expect(1, &[2]);
         harness.run_until(5_000);

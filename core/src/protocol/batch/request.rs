@@ -266,7 +266,7 @@ impl Batch {
         let grant = match (access, target) {
             // The channel can appear before its creation is confirmed. Earlier pairs must not be overtaken.
             (_, ChannelRef::Name(name)) if self.absent.get(&name).is_some() => return Ok(Started::Absent(name)),
-            (Access::Create(name), _) if io.broker.is_publish_dropped(&name) => {
+            (Access::Create(name), _) if io.broker.can_publish_without_channel(&name) => {
                 refuse_task_options(entry.delay_ms, entry.group.as_ref(), entry.replaces)?;
                 let message = std::iter::once((entry.kind, &entry.payload[..]));
                 let keys = StoredKeys::of_absent(io, (principal, &name), entry.key, self.request.wants_strict_keys);

@@ -286,7 +286,7 @@ impl Management {
 
     /// Asks for the next chunk of a list, or ends it.
     pub(in crate::protocol) fn continue_list(&mut self, io: &mut Io, conn: ConnId) {
-        let Some(listing) = io.transport.take_list_turn(conn) else { return };
+        let Some(listing) = io.transport.take_due_list_chunk(conn) else { return };
         let count = listing.left.min(io.cx.config.list_chunk as u64) as usize;
         let channels: Vec<ChannelId> =
             io.broker.catalogue().range(listing.after).map(|(id, _)| id).take(count).collect();

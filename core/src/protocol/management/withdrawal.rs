@@ -44,7 +44,7 @@ impl Management {
     /// Sends `response` once no evicted node has clients left, and not before `earliest`.
     pub(super) fn confirm_withdrawal(&mut self, io: &mut Io, stream: StreamId, response: Response, earliest: Time) {
         // The cluster waits a tenth longer than a node takes to notice its eviction, and then has to agree on that.
-        let deadline = io.cx.now + io.cx.config.out_after() * 13 / 10;
+        let deadline = io.cx.now + io.cx.config.self_eviction_delay() * 13 / 10;
         let withdrawal = Withdrawal { response, evicted: io.broker.members().lingering().collect(), deadline };
         match earliest > io.cx.now {
             true => self.check_withdrawal_at(io, stream, withdrawal, earliest),

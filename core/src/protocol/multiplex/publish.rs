@@ -41,7 +41,7 @@ impl Session<'_, '_> {
         self.client.is_accepted = true;
         let grant = match access {
             Access::Granted(grant) => grant,
-            Access::Create(name) if self.io.broker.is_publish_dropped(&name) => {
+            Access::Create(name) if self.io.broker.can_publish_without_channel(&name) => {
                 refuse_task_options(message.delay_ms, message.group.as_ref(), message.replaces)?;
                 let user = self.client.principal.identity().map(|identity| &**identity.user());
                 let meta = MetaRef { user, name: message.name.as_deref() };

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     fn channel(n: u8) -> ChannelId {
-        ChannelId::named([n; 12])
+        ChannelId::of_hash([n; 12])
     }
 
     #[test]

@@ -94,7 +94,7 @@ impl Pusher {
         }
         let frames = text_frame(text);
         if is_cached(name) {
-            let keep = EphemeralUnicast::Keep(channel, io.broker.millis(), frames.clone());
+            let keep = EphemeralUnicast::CacheEvent(channel, io.broker.millis(), frames.clone());
             for store in stores(io.broker, channel) {
                 io.broker.unicast(&mut io.cx, source, store, keep.clone());
             }

@@ -267,10 +267,10 @@ impl Pusher {
             EphemeralUnicast::Channels(ticket, more, channels) => {
                 self.on_query_response(io, Key(ticket), from, more, |query| query.add_channels(channels))
             }
-            EphemeralUnicast::Who(ticket, _, more, members) => {
+            EphemeralUnicast::Members(ticket, _, more, members) => {
                 self.on_query_response(io, Key(ticket), from, more, |query| query.add_users(&members))
             }
-            EphemeralUnicast::Keep(channel, time, frame) => {
+            EphemeralUnicast::CacheEvent(channel, time, frame) => {
                 self.stored.insert(io.cx.now, channel, time, &frame, CacheLimit::store(io.cx.config.shards))
             }
             EphemeralUnicast::QueryCached(ticket, channel) => {
@@ -281,12 +281,14 @@ impl Pusher {
                 Some(query) => query.add_cached(time, frame),
                 None => self.on_stored_event(io, from, Key(ticket), channel, time, frame),
             },
-            EphemeralUnicast::Give(key, is_last, lines) => requests::on_lines(self, io, Key(key), is_last, lines),
+            EphemeralUnicast::SessionOutput(key, is_last, lines) => {
+                requests::on_lines(self, io, Key(key), is_last, lines)
+            }
             EphemeralUnicast::QueryMembers(..)
             | EphemeralUnicast::Occupies(..)
             | EphemeralUnicast::Vacates(_)
-            | EphemeralUnicast::Came(..)
-            | EphemeralUnicast::Went(..)
+            | EphemeralUnicast::MemberJoined(..)
+            | EphemeralUnicast::MemberLeft(..)
             | EphemeralUnicast::LostWithOwner(..) => {
                 debug_assert!(false, "the broker handles {unicast:?}");
             }

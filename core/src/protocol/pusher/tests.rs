@@ -157,7 +157,7 @@ impl Node {
     fn leftovers(&self) -> usize {
         let count = |shard: &Shard| {
             let (Adapters { pusher, .. }, broker) = shard.layers();
-            let ephemeral = broker.entries().filter(|entry| entry.id.is_named()).count()
+            let ephemeral = broker.entries().filter(|entry| entry.id.is_hashed()).count()
                 + broker.ephemeral().range(std::ops::Bound::Unbounded).count();
             ephemeral + pusher.clients.len() + pusher.sessions.entries() + pusher.users.len()
         };

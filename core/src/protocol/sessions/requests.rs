@@ -99,7 +99,7 @@ pub(in crate::protocol) fn send(
     }
     for text in messages {
         // Broadcast even on the session's own shard, so that this message cannot overtake those of the previous request.
-        let message = EphemeralBroadcast::Said(Bytes::from(text));
+        let message = EphemeralBroadcast::SessionInput(Bytes::from(text));
         if io.broker.broadcast(&mut io.cx, Some(request.conn()), inbox, &message) {
             session::on_inbox(owner, io, inbox, message);
         }
@@ -142,7 +142,7 @@ pub(in crate::protocol) fn attach<O: Owner>(
         io.defer(stream, Tag { adapter: O::ID, key }, inbox, io.cx.now + wait);
     }
     owner.sessions().attached.insert(key, attached);
-    notify_session(owner, io, inbox, EphemeralBroadcast::Takes(id, encoding.is_some()));
+    notify_session(owner, io, inbox, EphemeralBroadcast::PollAttached(id, encoding.is_some()));
     if client.is_some() && io.transport.has_ended(conn) {
         close_stream(owner, io, key, io.drain_close_code(), SHUTTING_DOWN);
     }
@@ -156,7 +156,7 @@ fn remove<O: Owner>(owner: &mut O, io: &mut Io, key: Key) -> Option<Attached> {
 
 fn take(owner: &mut impl Owner, io: &mut Io, key: Key, is_aborted: bool) -> Option<Attached> {
     let attached = remove(owner, io, key)?;
-    notify_session(owner, io, attached.inbox, EphemeralBroadcast::TakesNoMore(io.broker.client(key), is_aborted));
+    notify_session(owner, io, attached.inbox, EphemeralBroadcast::PollDetached(io.broker.client(key), is_aborted));
     Some(attached)
 }
 

@@ -1,7 +1,7 @@
 //! A SockJS or pusher-js session over HTTP: it rate-limits its client's messages, and buffers its output until a request receives it.
 //!
-//! Requests on any shard reach the session through its *inbox*, an internal channel: `Said` carries a client's message, `Takes` attaches a
-//! request as the reader, and `TakesNoMore` detaches it. The *owner* is the protocol adapter that the session belongs to.
+//! Requests on any shard reach the session through its *inbox*, an internal channel: `SessionInput` carries a client's message, `PollAttached` attaches a
+//! request as the reader, and `PollDetached` detaches it. The *owner* is the protocol adapter that the session belongs to.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -125,7 +125,7 @@ fn send_lines(io: &mut Io, request: ClientId, is_last: bool, lines: Bytes) {
         &mut io.cx,
         None,
         (request.session, request.shard),
-        EphemeralUnicast::Give(request.serial, is_last, lines),
+        EphemeralUnicast::SessionOutput(request.serial, is_last, lines),
     );
 }
 
@@ -185,17 +185,19 @@ pub(in crate::protocol) fn on_inbox<O: Owner>(
     let Some(key) = owner.sessions().with_inbox(inbox) else { return };
     let Some(session) = owner.sessions().get_mut(key) else { return };
     match message {
-        EphemeralBroadcast::Said(_) if session.closed.is_some() => {}
-        EphemeralBroadcast::Said(text) => match session.inbound.push(&text, burst_max::<O>(io), &io.cx.env.memory) {
-            Ok(true) if session.resume.is_none() => process_inbound(owner, io, key),
-            Ok(true) => {}
-            Ok(false) => close(owner, io, key, retry_code::<O>(), "client is sending too fast"),
-            Err(Exhausted) => close_for_memory(owner, io, key),
-        },
-        EphemeralBroadcast::Takes(request, _) if O::DIALECT == Dialect::SockJs && session.reader.is_some() => {
+        EphemeralBroadcast::SessionInput(_) if session.closed.is_some() => {}
+        EphemeralBroadcast::SessionInput(text) => {
+            match session.inbound.push(&text, burst_max::<O>(io), &io.cx.env.memory) {
+                Ok(true) if session.resume.is_none() => process_inbound(owner, io, key),
+                Ok(true) => {}
+                Ok(false) => close(owner, io, key, retry_code::<O>(), "client is sending too fast"),
+                Err(Exhausted) => close_for_memory(owner, io, key),
+            }
+        }
+        EphemeralBroadcast::PollAttached(request, _) if O::DIALECT == Dialect::SockJs && session.reader.is_some() => {
             send_lines(io, request, true, close_line(SECOND_RECEIVER, "Another connection still open"));
         }
-        EphemeralBroadcast::Takes(request, is_stream) => {
+        EphemeralBroadcast::PollAttached(request, is_stream) => {
             let previous = session.reader.replace(Reader { request, is_stream, sent: 0 });
             session.expires = None;
             session.is_extended = false;
@@ -207,7 +209,7 @@ pub(in crate::protocol) fn on_inbox<O: Owner>(
             }
             start_delivering(owner, io, key);
         }
-        EphemeralBroadcast::TakesNoMore(request, is_aborted) => {
+        EphemeralBroadcast::PollDetached(request, is_aborted) => {
             let Some(reader) = session.reader.as_ref().filter(|reader| reader.request == request) else { return };
             let is_interrupted = is_aborted && !(reader.is_stream && reader.sent > STREAM_CHARS);
             let is_expected = !is_interrupted || O::DIALECT == Dialect::SockJs;
@@ -330,7 +332,7 @@ pub(in crate::protocol) fn forget_requests_on<O: Owner>(owner: &mut O, io: &mut 
         Some((session.inbox, session.reader.as_ref()?.request)).filter(|(_, request)| request.session == node)
     };
     for (inbox, request) in owner.sessions().sessions.values().filter_map(lost).collect::<Vec<_>>() {
-        on_inbox(owner, io, inbox, EphemeralBroadcast::TakesNoMore(request, O::DIALECT == Dialect::SockJs));
+        on_inbox(owner, io, inbox, EphemeralBroadcast::PollDetached(request, O::DIALECT == Dialect::SockJs));
     }
 }
 

@@ -88,7 +88,7 @@ impl SockJs {
             EphemeralEvent::Broadcast(inbox, message) if self.sessions.with_inbox(inbox).is_some() => {
                 session::on_inbox(self, io, inbox, message)
             }
-            EphemeralEvent::Unicast(_, EphemeralUnicast::Give(key, is_last, lines))
+            EphemeralEvent::Unicast(_, EphemeralUnicast::SessionOutput(key, is_last, lines))
                 if self.sessions.is_attached(Key(key)) =>
             {
                 requests::on_lines(self, io, Key(key), is_last, lines)

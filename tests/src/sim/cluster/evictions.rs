@@ -150,7 +150,8 @@ impl Run {
         // The cluster waits until the victim must have closed its clients, and the late eviction of a silent node adds nothing.
         let model = &world.state.model;
         let closed_at = model.closed_at.get(&session).copied().unwrap_or(u64::MAX);
-        let earliest = model.lease_ends[&session] + world.state.plan.config.out_after().as_nanos() as u64 * 102 / 100;
+        let earliest =
+            model.lease_ends[&session] + world.state.plan.config.self_eviction_delay().as_nanos() as u64 * 102 / 100;
         let latest = if self.is_leader { start + 20 * SECOND } else { start + RECHECK_TIMEOUT };
         world.require((earliest..latest).contains(&closed_at), "the wait for an evicted node's clients is wrong")
     }
@@ -172,7 +173,7 @@ impl Run {
         world.require(world.state.model.clients[poller].response.is_none(), "the poll does not wait")?;
         world.start_outage(40 * SECOND);
         let config = &world.state.plan.config;
-        let limit = (config.election_timeout_min + config.out_after() * 11 / 10).as_nanos() as u64;
+        let limit = (config.election_timeout_min + config.self_eviction_delay() * 11 / 10).as_nanos() as u64;
         world.run_for(limit);
         let end = |client: &usize| world.state.model.clients[*client].ended.map(|(_, reason)| reason);
         let are_closed = self.subscribers.iter().all(|client| end(client) == Some(EndReason::Closed(1012)));

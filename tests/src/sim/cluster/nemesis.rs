@@ -468,7 +468,7 @@ pub fn inject_fault(world: &mut World) {
         10 => world.drop_link(slot),
         11 if world.can_spare_one() => world.blip(slot),
         12 => {
-            let span = world.state.random.below(3 * world.state.plan.config.out_after().as_nanos() as u64);
+            let span = world.state.random.below(3 * world.state.plan.config.self_eviction_delay().as_nanos() as u64);
             world.start_outage(span);
         }
         _ => {}

@@ -152,8 +152,8 @@ pub fn an_evicted_node_returns(seed: u64) -> Result<(), String> {
     world.hang_until(evicted, SIBLING, until);
     world.evict(evicted, survivor)?;
     world.pause_for(evicted, 0);
-    // The cluster waits for `out_after` before it assumes that the clients are closed.
-    let until = world.state.now() + world.state.plan.config.out_after().as_nanos() as u64 / 2;
+    // The cluster waits for `self_eviction_delay` before it assumes that the clients are closed.
+    let until = world.state.now() + world.state.plan.config.self_eviction_delay().as_nanos() as u64 / 2;
     while world.state.now() < until {
         let client_index = world.join(survivor, channel, true, true, true).ok_or("the node is not listening")?;
         let status = world.await_status(client_index);

@@ -68,7 +68,7 @@ impl World {
             return;
         }
         let eviction_delay = self.state.plan.eviction_delay();
-        let self_eviction_delay = self.state.plan.config.out_after().as_nanos() as u64;
+        let self_eviction_delay = self.state.plan.config.self_eviction_delay().as_nanos() as u64;
         let span = eviction_delay + *self.state.random.pick(&[100 * MILLI, self_eviction_delay]).unwrap_or(&0);
         self.record_fault(&[slot]);
         self.state.print_trace(|| format!("the head of node {slot} hangs for {} ms", span / MILLI));

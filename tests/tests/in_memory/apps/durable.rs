@@ -137,8 +137,8 @@ fn undecodable_messages_are_counted_and_logged() {
     let mut socket = app.socket("/connect", API_TOKEN);
     let client = ClientId::parse(app.frames(&mut socket)[0]["client"].as_str().unwrap()).unwrap();
     let to = (client.session, shard);
-    for note in [&b"\x71\x0a"[..], b"\x71\x0a\x1d"] {
-        app.node.send_to_shard(shard, from_link(LinkMessage::EncodedUnicast { to, from: to, note: note.into() }));
+    for payload in [&b"\x71\x0a"[..], b"\x71\x0a\x1d"] {
+        app.node.send_to_shard(shard, from_link(LinkMessage::EncodedUnicast { to, from: to, payload: payload.into() }));
     }
     let metrics = app.request("GET", "/metrics", API_TOKEN, "", "").body;
     assert!(String::from_utf8_lossy(&metrics).contains("\nwrs_storage_undecodable_total 3\n"));

@@ -18,7 +18,7 @@ fn sender() -> ClientId {
 
 fn send_unicast(node: &mut Node, payload: &'static [u8]) {
     let from = (sender().session, ShardId(0));
-    node.send_to_shard(ShardId(0), from_link(LinkMessage::EncodedUnicast { to: from, from, note: payload.into() }));
+    node.send_to_shard(ShardId(0), from_link(LinkMessage::EncodedUnicast { to: from, from, payload: payload.into() }));
 }
 
 #[test]
@@ -30,8 +30,8 @@ fn undecodable_messages_are_counted_and_logged_at_a_limited_rate() {
         send_unicast(&mut node, payload);
     }
     node.advance(Duration::from_secs(10));
-    let (channel, note) = (ChannelId::from_bits(1, 4), b"\x40"[..].into());
-    node.send_to_shard(ShardId(0), from_link(LinkMessage::EncodedBroadcast { channel, from: sender(), note }));
+    let (channel, payload) = (ChannelId::from_bits(1, 4), b"\x40"[..].into());
+    node.send_to_shard(ShardId(0), from_link(LinkMessage::EncodedBroadcast { channel, from: sender(), payload }));
 
     let lines: Vec<_> = node.lines.iter().filter(|line| line.contains("message-")).collect();
     let expected = [

@@ -61,7 +61,7 @@ pub(super) fn is_candidate(bus: &Bus, namespaces: &Namespaces, channel: ChannelI
     !bus.router
         .table
         .get(channel)
-        .is_some_and(|table_entry| table_entry.is_wanted_here() || table_entry.has_remote_subscribers)
+        .is_some_and(|table_entry| table_entry.has_interest_on_node() || table_entry.has_remote_subscribers)
         && bus.now.since(usage::local_activity(bus, channel).active) >= idle_min
         && catalogue.is_confirmed(channel)
         && namespace().is_some_and(|namespace| namespace.settings.pattern.is_some() && !has_own_settings(namespace))

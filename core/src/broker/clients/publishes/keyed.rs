@@ -76,7 +76,7 @@ pub(super) struct Keyed {
 }
 
 fn scope_of(name: &ChannelName) -> ChannelId {
-    ChannelId::named(Sha256::digest(name.as_str()).first_chunk().copied().unwrap_or_default())
+    ChannelId::of_hash(Sha256::digest(name.as_str()).first_chunk().copied().unwrap_or_default())
 }
 
 /// Hashes a key together with its payload. A retry has the same payload. A different message that reuses the key must not be dropped as a

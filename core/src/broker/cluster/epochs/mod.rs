@@ -100,7 +100,7 @@ fn position(bus: &Bus) -> Position {
 /// Announces that this shard has reached a barrier.
 pub(in crate::broker) fn announce(bus: &mut Bus, step: Step) {
     let Position { node: node_session, epoch } = position(bus);
-    bus.send_to_all_shards(|| LinkMessage::Held { step, session: node_session, epoch });
+    bus.send_to_all_shards(|| LinkMessage::StepStopped { step, session: node_session, epoch });
 }
 
 impl Epochs {
@@ -149,7 +149,7 @@ impl Epochs {
         Some(logs)
     }
 
-    /// Handles `LinkMessage::Held`: a sibling, or all shards of another node, have reached a barrier.
+    /// Handles `LinkMessage::StepStopped`: a sibling, or all shards of another node, have reached a barrier.
     pub(in crate::broker) fn on_held(&mut self, bus: &mut Bus, peer: PeerId, step: Step, reached: Position) {
         let (own, barrier) = (position(bus), self.barriers.of(step));
         match peer {
@@ -161,11 +161,11 @@ impl Epochs {
         }
         if barrier.take_node_report(own, bus.shards()) {
             for node in bus.members().live_sessions().filter(|node| *node != own.node).collect::<Vec<_>>() {
-                bus.send_to(PeerId::Node(node), LinkMessage::Held { step, session: own.node, epoch: own.epoch });
+                bus.send_to(PeerId::Node(node), LinkMessage::StepStopped { step, session: own.node, epoch: own.epoch });
             }
         }
         if barrier.take_cluster_report(own, bus.members()) {
-            bus.send_to_all_shards(|| NodeCommand::RemoteHeld(step, own.node, own.epoch));
+            bus.send_to_all_shards(|| NodeCommand::RemoteStepStopped(step, own.node, own.epoch));
         }
     }
 

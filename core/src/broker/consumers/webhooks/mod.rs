@@ -193,7 +193,7 @@ impl Webhooks {
             ConsumerEvent::Advanced(offset) => {
                 let mut due = Vec::new();
                 for (webhook, delivery) in self.deliveries.range_mut(of_channel(channel)) {
-                    if delivery.is_curious(bus.now, offset) {
+                    if delivery.needs_history_read(bus.now, offset) {
                         due.push(*webhook);
                     } else if offset != u64::MAX {
                         set_lag(
@@ -454,7 +454,7 @@ impl Webhooks {
     /// The cluster has failed to delete or disable a webhook, so it continues.
     pub(in crate::broker) fn retry(&mut self, bus: &mut Bus, channel: ChannelId, id: HookId) {
         if let Some(delivery) = self.deliveries.get_mut(&(channel, id)) {
-            delivery.goes_on(bus.now + RECHECK_AFTER);
+            delivery.retry_after_failed_removal(bus.now + RECHECK_AFTER);
             bus.set_timer(&mut delivery.timer, Timer::Webhook(channel, id), Some(bus.now + RECHECK_AFTER));
         }
     }

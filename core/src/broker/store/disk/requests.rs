@@ -117,7 +117,7 @@ impl Disk {
         self.write(bus, key, operation, Write::Append(pending));
     }
 
-    pub(in crate::broker::store) fn query_held(&mut self, bus: &mut Bus, queue: ChannelId) {
+    pub(in crate::broker::store) fn query_must_not_expire(&mut self, bus: &mut Bus, queue: ChannelId) {
         let ticket = bus.next_ticket().0;
         let request = Request::DescribeQueues { ticket, channels: vec![key_of(bus, queue)] };
         self.query(bus, ticket, request, Query::Awaited(queue, bus.now));

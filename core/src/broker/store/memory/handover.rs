@@ -11,9 +11,9 @@ use crate::broker::history::event::StoreEvent;
 use crate::broker::history::{HistoryLog, Keys, Move, PrimaryState, Stage};
 use crate::codec::frame;
 use crate::peer_message::records::RecordsPart;
-use crate::peer_message::{LinkMessage, Piece, Unicast};
+use crate::peer_message::{LinkMessage, LogChunk, Unicast};
 
-/// Sends the log's records of numbered idempotency keys, for which a [`Piece`] has no field. They precede the first piece.
+/// Sends the log's records of numbered idempotency keys, for which a [`LogChunk`] has no field. They precede the first piece.
 fn send_records(bus: &mut Bus, to: ShardAddr, channel: ChannelId, keys: &Keys) {
     if bus.members().node_of(to.0).is_some() {
         for part in keys.export_records(bus.now, bus.list_max()) {
@@ -131,7 +131,7 @@ impl Memory {
         for request in requests {
             match request {
                 LinkMessage::Put { epoch, put, .. } => self.append(bus, channel, epoch, put),
-                LinkMessage::Read { epoch, question, .. } => self.request_page(bus, channel, epoch, question),
+                LinkMessage::Read { epoch, request, .. } => self.request_page(bus, channel, epoch, request),
                 // Resend the query to this shard, so that it is handled after the webhooks have started.
                 LinkMessage::QueryHooks { .. } => bus.send(request),
                 other => debug_assert!(false, "{other:?} is not a request to a primary"),
@@ -156,7 +156,7 @@ impl Memory {
                 return;
             }
 
-            let piece = Box::new(log.piece(sent));
+            let chunk = Box::new(log.piece(sent));
             let epoch = bus.epoch();
             if sent.is_none() {
                 send_records(bus, to, channel, log.keys());
@@ -166,12 +166,12 @@ impl Memory {
                 }
             }
 
-            if piece.is_last {
+            if chunk.is_last {
                 self.histories.moving.pop_front();
             } else if let Some(front) = self.histories.moving.front_mut() {
-                front.sent = Some(piece.after + frame::count(&piece.frames) as u64);
+                front.sent = Some(chunk.after + frame::count(&chunk.frames) as u64);
             }
-            bus.send_to(hop, LinkMessage::Piece { to, from: bus.addr(), channel, epoch, piece });
+            bus.send_to(hop, LinkMessage::LogChunk { to, from: bus.addr(), channel, epoch, chunk });
         }
     }
 
@@ -182,26 +182,26 @@ impl Memory {
         }
     }
 
-    /// Handles `LinkMessage::Piece`, at a primary that has fetched the log or at a replica.
+    /// Handles `LinkMessage::LogChunk`, at a primary that has fetched the log or at a replica.
     pub(in crate::broker::store) fn on_piece(
         &mut self,
         bus: &mut Bus,
         from: ShardAddr,
         channel: ChannelId,
         epoch: u64,
-        piece: &Piece,
+        chunk: &LogChunk,
     ) {
         if bus.retention(channel).is_none() {
             return;
         }
-        let started = if piece.is_first {
-            Some(HistoryLog::of_piece(piece, self.arriving_records.remove(&channel).unwrap_or_default()))
+        let started = if chunk.is_first {
+            Some(HistoryLog::of_chunk(chunk, self.arriving_records.remove(&channel).unwrap_or_default()))
         } else {
             self.histories.arriving.remove(&channel)
         };
         let Some(mut log) = started else { return };
-        log.add(piece);
-        if !piece.is_last {
+        log.add(chunk);
+        if !chunk.is_last {
             self.histories.arriving.insert(channel, log);
             return;
         }

@@ -54,7 +54,7 @@ impl Memory {
                 let event = batch.map(|batch| stored(bus, NumberedBatch { channel, number, batch }, Ok(end)));
                 return LinkMessageOutcome { event, full: None };
             }
-            LinkMessage::Read { channel, epoch, question } => self.request_page(bus, channel, epoch, question),
+            LinkMessage::Read { channel, epoch, request } => self.request_page(bus, channel, epoch, request),
             // The read is repeated in the new epoch.
             LinkMessage::Page { epoch, .. } if epoch != bus.authority().opened() => {}
             LinkMessage::Page { channel, page, .. } => {
@@ -65,7 +65,7 @@ impl Memory {
 
             // Ignore a command from before this shard last reported its logs, and a response from another epoch.
             LinkMessage::Fetch { epoch, .. }
-            | LinkMessage::Piece { epoch, .. }
+            | LinkMessage::LogChunk { epoch, .. }
             | LinkMessage::Replicate { epoch, .. }
             | LinkMessage::Drop { epoch, .. }
             | LinkMessage::Offsets { epoch, .. }
@@ -74,7 +74,9 @@ impl Memory {
             LinkMessage::Replicated { epoch, .. } | LinkMessage::Dropped { epoch, .. } if !bus.is_current(epoch) => {}
 
             LinkMessage::Fetch { primary, channel, .. } => self.send_log(bus, primary, channel),
-            LinkMessage::Piece { from, channel, epoch, piece, .. } => self.on_piece(bus, from, channel, epoch, &piece),
+            LinkMessage::LogChunk { from, channel, epoch, chunk, .. } => {
+                self.on_piece(bus, from, channel, epoch, &chunk)
+            }
             LinkMessage::Replicate { channel, epoch, batch, .. } => self.append_to_replica(bus, channel, epoch, &batch),
             LinkMessage::Replicated { channel, end, .. } => self.on_replicated(bus, channel, end),
             LinkMessage::Drop { primary, channel, epoch, .. } => self.on_drop(bus, primary, channel, epoch),

@@ -17,7 +17,7 @@ use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::ShardAddr;
 use crate::broker::bus::{Bus, StoreTimer, Timer};
 use crate::broker::history::stream_end::wanted_when_closed;
-use crate::peer_message::{LinkMessage, PeerId, Question, Ticket};
+use crate::peer_message::{LinkMessage, PageRequest, PeerId, Ticket};
 
 /// How often blocked requests are checked when no credit arrives. The lease may be back, or their reader's node may have left.
 const BLOCKED_INTERVAL: Duration = Duration::from_millis(100);
@@ -30,7 +30,7 @@ type Lane = (ChannelId, ShardAddr);
 pub(super) struct PageRequests {
     allowance: Allowance,
     /// Each request with the epoch in which it was made.
-    waiting: BTreeMap<(Lane, Ticket), (u64, Box<Question>)>,
+    waiting: BTreeMap<(Lane, Ticket), (u64, Box<PageRequest>)>,
     /// The lanes with requests, by their next hop, in round-robin order. A hop whose window is full is skipped.
     turns: VecDeque<(Option<PeerId>, VecDeque<Lane>)>,
     timer: Option<Time>,
@@ -46,7 +46,7 @@ impl PageRequests {
     }
 
     /// `hop` is `None` if the reader's node has left.
-    fn push(&mut self, hop: Option<PeerId>, channel: ChannelId, epoch: u64, request: Box<Question>) {
+    fn push(&mut self, hop: Option<PeerId>, channel: ChannelId, epoch: u64, request: Box<PageRequest>) {
         let lane = (channel, request.from);
         if !self.has(lane) {
             match self.turns.iter_mut().find(|(of, _)| *of == hop) {
@@ -58,7 +58,7 @@ impl PageRequests {
     }
 
     /// Removes the oldest request of the next lane whose hop is not full.
-    fn pop(&mut self, is_full: impl Fn(PeerId) -> bool) -> Option<(ChannelId, u64, Box<Question>)> {
+    fn pop(&mut self, is_full: impl Fn(PeerId) -> bool) -> Option<(ChannelId, u64, Box<PageRequest>)> {
         let turn = self.turns.iter().position(|(hop, _)| !hop.is_some_and(&is_full))?;
         let (hop, mut lanes) = self.turns.remove(turn)?;
         let lane = lanes.pop_front()?;
@@ -86,7 +86,7 @@ impl Memory {
         bus: &mut Bus,
         channel: ChannelId,
         epoch: u64,
-        request: Box<Question>,
+        request: Box<PageRequest>,
     ) {
         let lane = (channel, request.from);
         if self.pages.allowance.is_left(bus.now) && !self.pages.has(lane) && bus.router.has_room_toward(request.from) {
@@ -115,12 +115,12 @@ impl Memory {
     }
 
     /// Returns the size of the page.
-    fn serve_page(&mut self, bus: &mut Bus, channel: ChannelId, epoch: u64, question: Box<Question>) -> usize {
+    fn serve_page(&mut self, bus: &mut Bus, channel: ChannelId, epoch: u64, request: Box<PageRequest>) -> usize {
         if let Some(queue) = self.request_queue(bus, channel) {
-            queue.push(LinkMessage::Read { channel, epoch, question });
+            queue.push(LinkMessage::Read { channel, epoch, request });
             return 0;
         }
-        let Question { from, ticket, wanted } = *question;
+        let PageRequest { from, ticket, wanted } = *request;
         self.trim(bus, channel);
         let (Some(primary), Some(log)) =
             (self.histories.primaries.get_mut(&channel), self.histories.logs.get(&channel))
@@ -154,7 +154,7 @@ mod tests {
 
     fn push(requests: &mut PageRequests, shard: u16, channel: u128, ticket: u64) {
         let from = (NodeSession(1), ShardId(shard));
-        let request = Box::new(Question { from, ticket: Ticket(ticket), wanted: position_of(Since::All) });
+        let request = Box::new(PageRequest { from, ticket: Ticket(ticket), wanted: position_of(Since::All) });
         requests.push(Some(PeerId::Shard(from.1)), ChannelId::from_bits(channel, 4), 1, request);
     }
 

@@ -35,7 +35,9 @@ impl SigningKey {
 
     /// See [`channel_id`]. This must be the key of `app`.
     pub(crate) fn channel_id(&self, app: &PusherApp, name: &str) -> ChannelId {
-        ChannelId::named(self.digest(&["wrs channel ", &app.key, " ", name]).first_chunk().copied().unwrap_or_default())
+        ChannelId::of_hash(
+            self.digest(&["wrs channel ", &app.key, " ", name]).first_chunk().copied().unwrap_or_default(),
+        )
     }
 }
 
@@ -109,6 +111,6 @@ mod tests {
         assert_eq!(channel_id(&app, "a"), channel_id(&app, "a"));
         assert_ne!(channel_id(&app, "a"), channel_id(&app, "b"));
         assert_ne!(channel_id(&app, "a"), channel_id(&other, "a"));
-        assert!(channel_id(&app, "a").is_named());
+        assert!(channel_id(&app, "a").is_hashed());
     }
 }

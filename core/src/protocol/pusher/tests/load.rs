@@ -218,11 +218,11 @@ fn the_members_of_a_dead_node_are_removed_in_bounded_steps() {
     // Ten of its users are on the surviving node too.
     let members: Vec<_> = (10..2_520).map(member).collect();
     for part in members.chunks(codec::LIST_MAX) {
-        let note = EphemeralUnicast::Who(0, channel_id(&app(), ROOM), true, part.to_vec()).to_bytes();
+        let note = EphemeralUnicast::Members(0, channel_id(&app(), ROOM), true, part.to_vec()).to_bytes();
         let message = PeerMessage::new(LinkMessage::EncodedUnicast {
             to: node.shards[0].layers().1.addr(),
             from: (dead, ShardId(0)),
-            note,
+            payload: note,
         });
         node.shards[0].handle(node.now, Input::Peer { peer: ShardId(0), message }, &mut Actions::new());
     }
