@@ -331,3 +331,9 @@ export interface Connection extends EventsOf<ConnectionEvents>, Handlers<Connect
  * @param urls The server's URL, such as `http://relay`. Pass several URLs to fail over between nodes.
  */
 export function connect(urls: string | URL | (string | URL)[], options?: ConnectOptions): Connection;
+
+/**
+ * Returns an id as one segment of a channel name, or as a group: `org:user` becomes `org!3Auser`. Different ids have different segments.
+ * Throws a `RangeError` if the result exceeds 198 bytes, and a `TypeError` unless the id is a safe integer or a non-empty string of valid Unicode.
+ */
+export function segment(id: string | number): string;

@@ -6,6 +6,7 @@ from typing import Annotated
 
 from fastapi import BackgroundTasks, Body, Depends, HTTPException
 from main import User, app, relay
+from wrs_client import segment
 
 
 def query(statement, *values):
@@ -43,7 +44,7 @@ def add_post(user: User, room: Room, id: Text, text: Text, tasks: BackgroundTask
     query("INSERT OR IGNORE INTO posts (id, room, user, text) VALUES (?, ?, ?, ?)",
           id, room, user, text)
     members = query("SELECT user FROM members WHERE room = ?", room)
-    counters = [f"unread:{row['user']}" for row in members]
+    counters = [f"unread:{segment(row['user'])}" for row in members]
     tasks.add_task(relay.publish, [f"posts:{room}", *counters], {})
 
 
@@ -70,4 +71,4 @@ def mark_read(user: User, room: Room, number: Annotated[int, Body(embed=True)],
               tasks: BackgroundTasks):
     query("UPDATE members SET last_read = max(last_read, ?) WHERE room = ? AND user = ?",
           number, room, user)
-    tasks.add_task(relay.publish, f"unread:{user}", {})
+    tasks.add_task(relay.publish, f"unread:{segment(user)}", {})

@@ -10,7 +10,7 @@ from uuid import UUID, uuid4
 
 from fastapi import Body, Cookie, Depends, FastAPI, Response
 from generator import generate
-from wrs_client import AsyncRelay, RelayError, Task, sign_token
+from wrs_client import AsyncRelay, RelayError, Task, segment, sign_token
 
 PROMPTS = "jobs:prompts"
 FAILURES = "jobs:failures"
@@ -71,13 +71,13 @@ def create_app(url: str, api_token: str, jwt_secret: str) -> FastAPI:
     @app.post("/answers")
     async def ask(user: User, prompt: Annotated[str, Body(embed=True, max_length=1000)]) -> dict[str, str]:
         answer_id = uuid4()
-        channel = f"answer:{user}:{answer_id}"
+        channel = f"answer:{segment(user)}:{answer_id}"
         # The group gives each user one answer at a time.
-        await relay.publish(PROMPTS, {"channel": channel, "prompt": prompt}, group=user)
+        await relay.publish(PROMPTS, {"channel": channel, "prompt": prompt}, group=segment(user))
         return {"id": str(answer_id), "channel": channel}
 
     @app.post("/answers/{answer_id}/stop")
     async def stop(user: User, answer_id: UUID) -> None:
-        await relay.close_stream(f"answer:{user}:{answer_id}")
+        await relay.close_stream(f"answer:{segment(user)}:{answer_id}")
 
     return app

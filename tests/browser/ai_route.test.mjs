@@ -199,10 +199,18 @@ describe('chatRoute', { concurrency: true }, () => {
     assert.deepEqual([response.status, (await response.json()).wrs.code], [409, 'superseded']);
   });
 
+  test('escapes the user in the names of its channels', async (t) => {
+    const app = new RouteApplication(t, 7, { user: () => 'ada:x' });
+    assert.match(await (await app.post(prompt('a'))).text(), /"stream:ada!3Ax:/);
+    assert.match(JSON.stringify(await app.load()), /"conversations:ada!3Ax"/);
+    app.tool.resolve('done');
+  });
+
   test('explains wrong options and stores', async (t) => {
     const post = async (options) => new RouteApplication(t, 7, options).post(prompt('a'));
     await assert.rejects(post({ concurrency: 1 }), /no option concurrency/);
-    await assert.rejects(post({ user: () => 'ada:x' }), /user must return/);
+    await assert.rejects(post({ user: () => 7 }), /user must return/);
+    await assert.rejects(post({ user: () => '' }), /An id must be/);
     await assert.rejects(post({ store: { load: () => ({ version: 1, value: '{"messages":[]}' }), save: () => true } }), /store.load must/);
     await assert.rejects(post({ store: { load: () => null, save() {} } }), /store.save must/);
     assert.equal((await post({ store: { load: () => null, save: () => false } })).status, 503);

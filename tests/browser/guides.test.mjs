@@ -218,11 +218,12 @@ describe('the guides', { skip: withoutChromium }, () => {
     // The worker would raise for this amount, and block the lot.
     const tooLarge = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: `{"amount":${2n ** 64n}}` };
     assert.equal((await fetch(`${origin}/api/lots/lamp/bids`, tooLarge)).status, 422);
-    // It would also raise for the channel of these users. The cookie has the escapes of Python's `http.cookies`.
-    for (const user of ['"jos\\351"', '"Ada Lovelace"', 'a'.repeat(196)]) {
-      const request = { method: 'POST', headers: { 'Content-Type': 'application/json', Cookie: `user=${user}` }, body: '{"amount":25}' };
-      assert.equal((await fetch(`${origin}/api/lots/lamp/bids`, request)).status, 403, user);
+    // It would also raise for a channel whose name is too long. The cookie has the escapes of Python's `http.cookies`.
+    for (const [user, status] of [['"jos\\351"', 200], ['a'.repeat(196), 403]]) {
+      const request = { method: 'POST', headers: { 'Content-Type': 'application/json', Cookie: `user=${user}` }, body: '{"amount":15}' };
+      assert.equal((await fetch(`${origin}/api/lots/lamp/bids`, request)).status, status, user);
     }
+    await soon(async () => (await relay.history('user:jos!C3!A9').catch(() => [])).map((event) => event.json().text), ['Your bid of 15: too low']);
     // Like a restart, this causes a gap, which clears the page's messages.
     await relay.deleteChannel('user:bob');
     await bob.getByText('The auction has ended.').waitFor();

@@ -499,6 +499,17 @@ faults! {
         KeepsFailuresWhileIdle, "a raw webhook counts as failing after the messages that failed have expired";
     }
 
+    /// Faults of escapes in names and groups, with their descriptions.
+    OF_ESCAPES {
+        MatchesUnescapedClaim, "a claim that looks escaped matches the segment of another id";
+        MatchesEscapedPrefix, "a claim matches every segment that starts with its own";
+        AcceptsAnyEscape, "lowercase digits and escapes of allowed bytes are accepted";
+        AllowsUnescapedGroup, "a user whose id looks escaped gets the group of another id";
+        StoresEscapesBesideOlderNode, "a channel with an escape is created although a node cannot read it";
+        SendsEscapesToOlderNode, "a group, wildcard or recheck with an escape is accepted although a node cannot read it";
+        IgnoresOlderRelays, "a shared channel with an escape is created although a relay cannot read it";
+    }
+
     /// Faults of the order in a group of tasks, with their descriptions.
     OF_GROUP_ORDER {
         OvertakesRefusedTasks, "a batch publishes a task although an earlier one of its group will be retried";

@@ -1,4 +1,5 @@
 // The entry point `wrs-client/backend`. It has the same structure and names as the package in clients/python.
+export { segment } from '../src/segments.js';
 export { RelayError } from './http.js';
 export { Relay } from './relay.js';
 export { SignatureError, signToken, verifyAuthorize, verifySignature, verifyTask, verifyWebhook } from './signing.js';

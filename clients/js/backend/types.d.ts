@@ -310,6 +310,8 @@ export interface AuthorizeRequest {
 /** The headers of `node:http` or of a `Request`, and the body as it arrived. */
 export type SignedRequest = [secret: string, headers: Headers | Record<string, string | string[] | undefined>, body: string | Uint8Array];
 
+/** Returns an id as one segment of a channel name, or as a group: `org:user` becomes `org!3Auser`. Throws if that is empty or too long. */
+export function segment(id: string | number): string;
 /** Returns a JWT with HS256. */
 export function signToken(secret: string, user: string, options?: TokenOptions): string;
 /** Throws `SignatureError` unless the request is signed with `secret`. */

@@ -10,6 +10,8 @@
 import { Connection } from './connect/connection.js';
 import { Channel } from './join/channel.js';
 
+export { segment } from './segments.js';
+
 /** @type {typeof import('../wrs.d.ts').join} */
 export const join = (urls, options = {}) => new Channel(urls, options);
 

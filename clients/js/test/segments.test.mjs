@@ -229,7 +229,7 @@ function mockNetwork(t) {
 test('every call of a page is covered', async () => {
   const [relay, client] = [browser.connect(ORIGIN), createClient({ url: ORIGIN })];
   relay.close();
-  const withoutNames = ['connect', 'close', 'refresh', 'inheritUser', 'get', 'retry', 'readStream'];
+  const withoutNames = ['connect', 'close', 'refresh', 'inheritUser', 'get', 'retry', 'readStream', 'segment'];
   const ofClient = Object.keys(client).filter((name) => typeof client[name] === 'function');
   const calls = [...Object.keys(browser), ...methodsOf(relay), ...ofClient, ...withoutNames];
   assert.deepEqual(new Set(calls), new Set([...Object.keys(PAGE), ...withoutNames]));

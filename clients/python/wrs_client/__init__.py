@@ -5,6 +5,7 @@ from ._errors import Nack, NoResult, RelayError, Release, StreamClosed
 from ._events import Event, History, Occupancy, Source, Task, TaskInfo
 from ._publish import Receipt
 from ._relay import AsyncFeed, AsyncRelay, AsyncSubscription
+from ._segments import segment
 from ._signing import (
     AuthorizeRequest,
     SignatureError,
@@ -39,6 +40,7 @@ __all__ = [
     "Subscription",
     "Task",
     "TaskInfo",
+    "segment",
     "sign_token",
     "verify_authorize",
     "verify_signature",

@@ -15,12 +15,31 @@ AMBIGUOUS_PATH = re.compile(
     r"/(\.|%(25)*2e){0,2}([/;]|%3b|\Z)|%(25)*(2f|5c|[01])|[\\#\x00-\x1f\x7f-\x9f]", re.IGNORECASE
 )
 
+NEEDS_ESCAPE = re.compile(rb"[^A-Za-z0-9_.@|=+~-]")
+# A name has at most 200 bytes, and a namespace and a colon take at least two.
+SEGMENT_LENGTH_MAX = 198
+
 
 class BadName(RelayError, ValueError):
     """Looks like the server's refusal, so that one `except` covers all invalid names."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, 400, "bad-name")
+
+
+def segment(id: str | int) -> str:
+    """Returns an id as one segment of a channel name, or as a group: `org:user` becomes `org!3Auser`.
+
+    Different ids have different segments. Raises `ValueError` if the result exceeds 198 bytes, or unless the id is an integer or a
+    non-empty string of valid Unicode.
+    """
+    text = str(id) if type(id) is int else id
+    if not isinstance(text, str) or not re.fullmatch(r"[^\ud800-\udfff]+", text):
+        raise BadName("An id must be an integer, or a non-empty string of valid Unicode.")
+    escaped = NEEDS_ESCAPE.sub(lambda byte: b"!%02X" % byte[0][0], text.encode())
+    if len(escaped) > SEGMENT_LENGTH_MAX:
+        raise BadName("The id is too long for a channel name.")
+    return escaped.decode()
 
 
 def check_segment(text: str) -> str:

@@ -191,6 +191,10 @@ impl From<Denied> for Problem {
                      colon, add the pattern \"{pattern}:*\"."
                 ),
             ),
+            Denied::UnescapedClaim { segment, is_for_publishing } => refused_by_rules(
+                is_for_publishing,
+                format_args!("The rule matches the token's claim only as \"{segment}\". Build the name with segment()."),
+            ),
             Denied::Unanswered => {
                 Problem::unavailable("The user's rights are being checked again. Retry.", RETRY_AFTER)
                     .coded(ErrorCode::AuthorizeUnavailable)

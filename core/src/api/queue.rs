@@ -17,7 +17,7 @@ use super::warnings::Warnings;
 use crate::base::cursor::{Cursor, LogId};
 use crate::base::duration::{self, DurationError};
 use crate::base::error_code::ErrorCode;
-use crate::base::name::{NAME_BYTES_MAX, is_group};
+use crate::base::name::{CHARACTERS, NAME_BYTES_MAX, escape, invalid_character};
 use crate::base::text;
 use crate::codec::http::Query;
 use crate::codec::members::{self, BodyFault};
@@ -190,7 +190,8 @@ fn parse_list(text: &str) -> Option<TaskList> {
 /// Reads the field `group`, which is a string or an integer. Any other value gives a text that [`check_group`] refuses.
 pub(crate) fn group_field(value: &RawValue) -> Arc<str> {
     let number = value.get().parse::<i128>().ok().map(|_| value.get().to_owned());
-    number.or_else(|| serde_json::from_str(value.get()).ok()).filter(|text| is_group(text)).unwrap_or_default().into()
+    let text = number.or_else(|| serde_json::from_str(value.get()).ok());
+    text.filter(|text| text.len() <= NAME_BYTES_MAX).unwrap_or_default().into()
 }
 
 /// Reads the field `replace`.
@@ -206,13 +207,13 @@ pub(crate) fn replace_needs_group() -> Problem {
 }
 
 pub(crate) fn check_group(group: &str) -> Result<(), Problem> {
-    match is_group(group) {
-        true => Ok(()),
-        false => Err(malformed(format!(
-            "The group must have 1 to {NAME_BYTES_MAX} of the characters A-Z a-z 0-9 _ - . @ | = + ~ :"
-        ))
-        .public()),
-    }
+    let hint = match invalid_character(group) {
+        None if (1..=NAME_BYTES_MAX).contains(&group.len()) => return Ok(()),
+        None => String::new(),
+        Some(character) => format!(" It contains {character:?}, whose escape is {}.", escape(&character.to_string())),
+    };
+    Err(malformed(format!("The group must have 1 to {NAME_BYTES_MAX} of the characters : {CHARACTERS}.{hint}"))
+        .public())
 }
 
 /// Reads the filter `group`. `filters::check` has refused an empty one on the routes that change tasks.

@@ -4,17 +4,12 @@ use std::fmt;
 
 use serde_json::Value;
 
-use crate::base::name::{WILDCARD, segments};
+use crate::base::name::{WILDCARD, escape, has_escape, is_segment, is_spelling_of, segments};
 
 /// The most segments of a channel name.
 const SEGMENTS_MAX: usize = 8;
 /// The claims in which OAuth providers list scopes, separated by spaces (RFC 8693 section 4.2).
 const SCOPE_CLAIMS: [&str; 2] = ["scope", "scp"];
-
-/// Returns whether `text` can be one segment of a channel name.
-fn is_segment(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-.@|=+~".contains(&b))
-}
 
 /// The name of a top-level claim, or a JSON pointer (RFC 6901) if it starts with a slash.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -60,6 +55,13 @@ impl ClaimPath {
             claim => claim.is_some_and(test),
         }
     }
+
+    /// The segment of the claim, or of one of its elements, that `name` contains without the escapes that it needs.
+    pub(crate) fn unescaped_in(&self, name: &str, claims: &Value) -> Option<String> {
+        let claim = self.get(claims)?;
+        let ids = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice).iter().filter_map(Value::as_str);
+        ids.filter(|id| name.contains(id)).map(escape).find(|segment| !name.contains(segment))
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -82,18 +84,18 @@ impl Segment {
             None if is_segment(text) => Ok(Segment::Literal(text.into())),
             None if text.is_empty() => Err("a segment is empty"),
             None if text.contains(['*', '{', '}']) => Err("a wildcard or a placeholder must be a whole segment"),
-            None => Err("a segment may only contain A-Z a-z 0-9 _ - . @ | = + ~"),
+            None => Err("a segment may only contain A-Z a-z 0-9 _ - . @ | = + ~ and escapes such as !3A"),
         }
     }
 
-    /// `actual` is a valid segment or `*`. A claim that contains `:` or `*` matches neither.
+    /// `actual` is a valid segment or `*`. A claim matches its own segment, so its `:` and `*` have no special meaning.
     fn matches(&self, actual: &str, claims: &Value) -> bool {
         match self {
             Segment::Literal(text) => **text == *actual,
             Segment::Wildcard | Segment::NarrowWildcard => true,
             Segment::Claim(_) if actual == WILDCARD => false,
             Segment::Claim(path) => path.any(claims, |claim| match claim {
-                Value::String(text) => text == actual,
+                Value::String(id) => is_spelling_of(actual, id),
                 Value::Number(number) => !number.is_f64() && number.to_string().as_str() == actual,
                 _ => false,
             }),
@@ -131,8 +133,8 @@ impl ChannelPattern {
         }
     }
 
-    /// Limits a last `*` that directly follows the user's placeholder to one segment. A user id may contain colons, so
-    /// `stream:acme:ada:1` may be meant for `acme:ada` and not for `acme`.
+    /// Limits a last `*` that directly follows the user's placeholder to one segment. A backend may not escape the colons
+    /// of a user id, so `stream:acme:ada:1` may be meant for `acme:ada` and not for `acme`.
     pub(crate) fn for_user(mut self, user: &ClaimPath) -> Self {
         if let [.., Segment::Claim(claim), last @ Segment::Wildcard] = &mut *self.0
             && claim.is_same(user)
@@ -166,6 +168,10 @@ impl ChannelPattern {
 
     pub(crate) fn has_wildcard(&self) -> bool {
         self.tokens().any(|token| token == Token::Wildcard)
+    }
+
+    pub(crate) fn has_escape(&self) -> bool {
+        self.tokens().any(|token| matches!(token, Token::Literal(text) if has_escape(text)))
     }
 
     pub(crate) fn has_placeholder(&self) -> bool {

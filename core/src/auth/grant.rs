@@ -64,6 +64,11 @@ pub(crate) enum Denied {
         pattern: String,
         is_for_publishing: bool,
     },
+    /// The name contains a claim as it is, but the rule matches only this segment of it.
+    UnescapedClaim {
+        segment: String,
+        is_for_publishing: bool,
+    },
 
     // In a namespace with `authorize`.
     /// The backend decides, and the shard has no answer. Call `Broker::ask_backend` and authorize again.

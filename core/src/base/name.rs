@@ -1,11 +1,14 @@
 //! Channel names, such as `room:42`. A name is a unique alias for a channel's id.
+//!
+//! Any id can be a segment: [`escape`] writes each byte that is not allowed as `!XX`, as in `org!3Auser`. That includes `!` itself, so
+//! different ids have different segments. No other escape is valid, so an id has only one. Names are compared as they are, and never decoded.
 
 use std::borrow::Borrow;
 use std::fmt;
 use std::sync::Arc;
 
 use crate::base::id::ChannelId;
-use crate::base::text::split;
+use crate::base::text::{position, split};
 
 /// The maximum length of a name in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 200;
@@ -14,6 +17,9 @@ pub(crate) const SEGMENTS_MAX: usize = 8;
 pub(crate) const SEPARATOR: char = ':';
 /// The segment of a wildcard that matches any one segment, or at the end all further segments.
 pub(crate) const WILDCARD: &str = "*";
+const ESCAPE: u8 = b'!';
+/// What a segment consists of, for error messages.
+pub(crate) const CHARACTERS: &str = "A-Z a-z 0-9 _ - . @ | = + ~, and !XX with capital digits for any other byte";
 
 /// A valid channel name, or a wildcard if it comes from [`ChannelName::parse_wildcard`]. Clones share the text.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -40,25 +46,64 @@ impl fmt::Display for BadName {
             BadName::EmptySegment => f.write_str("The channel name has an empty segment."),
             BadName::Wildcard => f.write_str("A * must be a whole segment after the namespace, as in room:*."),
             BadName::Character(character) => {
-                write!(f, "The channel name contains {character:?}. Segments may use A-Z a-z 0-9 _ - . @ | = + ~.")
+                let escaped = escape(&character.to_string());
+                write!(
+                    f,
+                    "The channel name contains {character:?}, whose escape is {escaped}. Segments may use {CHARACTERS}."
+                )
             }
         }
     }
 }
 
-/// Whether a text is valid as the group of a task.
-pub(crate) fn is_group(text: &str) -> bool {
-    (1..=NAME_BYTES_MAX).contains(&text.len())
-        && text.chars().all(|character| character == SEPARATOR || is_segment_character(character))
+/// Whether a byte stands for itself in a segment.
+fn is_plain(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b'@' | b'|' | b'=' | b'+' | b'~')
 }
 
-fn is_segment_character(character: char) -> bool {
-    character.is_ascii_alphanumeric() || matches!(character, '_' | '-' | '.' | '@' | '|' | '=' | '+' | '~')
+/// The bytes that stand for one byte of an id.
+fn spell(byte: u8) -> impl Iterator<Item = u8> {
+    let digit = |value: u8| if value < 10 { b'0' + value } else { b'A' + value - 10 };
+    let (first, length) = if is_plain(byte) { (byte, 1) } else { (ESCAPE, 3) };
+    [first, digit(byte >> 4), digit(byte & 15)].into_iter().take(length)
+}
+
+/// The segment of an id, like `segment` in the packages. It may be empty or too long for a name.
+pub fn escape(id: &str) -> String {
+    id.bytes().flat_map(spell).map(char::from).collect()
+}
+
+/// Whether a valid name or group has an escape.
+#[inline]
+pub(crate) fn has_escape(text: &str) -> bool {
+    position(text.as_bytes(), ESCAPE).is_some()
+}
+
+/// Whether a valid segment or group is that of an id. A group may also keep the colons of an id that needs no other escape.
+#[inline]
+pub(crate) fn is_spelling_of(text: &str, id: &str) -> bool {
+    if text.len() > id.len() {
+        return has_escape(text) && id.bytes().flat_map(spell).eq(text.bytes());
+    }
+    // An id that looks like an escaped one must not get the other's segment.
+    text == id && !has_escape(text)
+}
+
+/// The first character of a name or group that is not allowed. That is the `!` of an escape which [`escape`] would not write.
+pub fn invalid_character(mut text: &str) -> Option<char> {
+    loop {
+        text = text.get(text.bytes().position(|byte| !is_plain(byte) && char::from(byte) != SEPARATOR)?..)?;
+        let byte = text.get(1..3).and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        if !byte.is_some_and(|byte| spell(byte).eq(text.bytes().take(3))) {
+            return text.chars().next();
+        }
+        text = text.get(3..)?;
+    }
 }
 
 /// Returns whether a text can be one segment of a name.
 pub(crate) fn is_segment(text: &str) -> bool {
-    !text.is_empty() && text.chars().all(is_segment_character)
+    !text.is_empty() && !text.contains(SEPARATOR) && invalid_character(text).is_none()
 }
 
 impl ChannelName {
@@ -75,7 +120,7 @@ impl ChannelName {
         if text.len() > NAME_BYTES_MAX {
             return Err(BadName::TooLong);
         }
-        if let Some(character) = text.chars().find(|c| *c != SEPARATOR && !is_segment_character(*c)) {
+        if let Some(character) = invalid_character(text) {
             return Err(BadName::Character(character));
         }
         let segments = || text.as_bytes().split(|byte| char::from(*byte) == SEPARATOR);
@@ -195,5 +240,53 @@ impl ChannelRef {
     /// Like [`ChannelRef::parse_wildcard`], for a decoded query parameter, in which an unescaped `+` has become a space.
     pub(crate) fn from_query(text: &str, id_length: usize) -> Result<Self, BadName> {
         ChannelRef::parse_wildcard(&text.replace(' ', "+"), id_length)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Short ids from few characters, so that one often looks like another's segment.
+    const ID: &str = "(a|é|e\u{301}|:|!|2|1|3|A|!21|!3A|\\*){0,4}";
+
+    fn unescape(segment: &str) -> String {
+        percent_encoding::percent_decode_str(&segment.replace('!', "%")).decode_utf8().unwrap().into_owned()
+    }
+
+    #[test]
+    fn exactly_the_bytes_that_are_not_allowed_have_an_escape() {
+        let allowed = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-.@|=+~";
+        for byte in 0..=u8::MAX {
+            let (upper, lower) = (format!("!{byte:02X}"), format!("!{byte:02x}"));
+            assert_eq!(is_segment(&upper), !allowed.contains(&byte), "{upper}");
+            assert!(lower == upper || !is_segment(&lower), "{lower}");
+        }
+    }
+
+    #[test]
+    fn a_malformed_escape_is_refused() {
+        for rest in ["!", "!2", "!2:0", "!+A", "!!21", "!2G", "!2é", "!é", "!20!", "!2*"] {
+            assert_eq!(ChannelName::parse_wildcard(&format!("a:{rest}")), Err(BadName::Character('!')), "{rest}");
+        }
+        assert_eq!(ChannelName::parse("a:%20"), Err(BadName::Character('%')));
+        assert!(ChannelName::parse_wildcard("a:!2A:*").is_ok() && !ChannelName::parse("a:!2A").unwrap().is_wildcard());
+    }
+
+    proptest! {
+        #[test]
+        fn every_id_has_a_valid_segment_of_its_own(id in ".{1,20}") {
+            let segment = escape(&id);
+            prop_assert!(is_segment(&segment) && is_spelling_of(&segment, &id));
+            prop_assert_eq!(unescape(&segment), id);
+        }
+
+        #[test]
+        fn a_segment_belongs_to_one_id(id in ID, other in ID) {
+            prop_assert_eq!(is_spelling_of(&escape(&id), &other), id == other);
+            prop_assert!(id == escape(&id) || !is_spelling_of(&escape(&id), &escape(&id)));
+        }
     }
 }

@@ -6,5 +6,7 @@
 pub(crate) const CONVERSIONS_SINCE: u8 = 13;
 /// A webhook continues in the log from before a restore (`Request::ReadEarlierLog`).
 pub(crate) const EARLIER_LOGS_SINCE: u8 = 13;
+/// Escapes in names and groups. They also need this version on all relays, if the channel is shared.
+pub(crate) const ESCAPES_SINCE: u8 = 13;
 /// The assignment of only the first messages of a burst (`AssignmentRule::Pull` and `Request`).
 pub(crate) const PARTIAL_ASSIGNMENTS_SINCE: u8 = 13;

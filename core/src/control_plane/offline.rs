@@ -18,7 +18,7 @@ use crate::model::storage::StorageCommand;
 use crate::settings::Config;
 use crate::webhook::HookChange;
 
-// A backup claims `VERSION_MIN`, so that the previous release can restore it.
+// A backup claims `VERSION_MIN`, so that the previous release can restore it. That release refuses one with an escaped name.
 const _: () =
     assert!(VERSION == 13, "a backup must claim the new version if its catalogue has anything that older ones misread");
 
@@ -106,9 +106,35 @@ pub(crate) fn replay(files: Vec<(FileName, Bytes)>) -> Result<Catalogue, String>
 
 /// The files of a new cluster with this catalogue, whose only voter is `node`. The identity comes last.
 pub(crate) fn bootstrap(catalogue: Catalogue, node: NodeId, random: &mut Random) -> Vec<(FileName, Bytes)> {
+    // The version keeps out the nodes that could not read the snapshot.
+    let version = catalogue.range(None).map(|(_, entry)| entry.channel.since()).fold(VERSION_MIN, u8::max);
     let mut snapshot = BytesMut::new();
-    for part in Export::new(catalogue) {
+    for part in (Export { catalogue, builder: Some(Builder::streaming(version)) }) {
         snapshot.extend_from_slice(&part);
     }
     disk::new_cluster_files(&snapshot, node, random)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::ChannelId;
+    use crate::base::name::ChannelName;
+    use crate::base::versions::ESCAPES_SINCE;
+    use crate::model::channel::Channel;
+    use crate::model::pattern::Pattern;
+
+    #[test]
+    fn a_restored_cluster_needs_the_new_version_only_for_an_escaped_name() {
+        for (name, version) in [("user:ada", VERSION_MIN), ("user:a!3Ab", ESCAPES_SINCE)] {
+            let channel = Channel { name: ChannelName::parse(name).ok(), ..Channel::new(Pattern::PubSub) };
+            let mut catalogue = Catalogue::new();
+            catalogue.apply(Time::ZERO, 1, &Command::create(ChannelId::from_bits(1, 4), channel));
+            let backup = read_snapshot(&Export::new(catalogue).flatten().collect()).unwrap();
+            assert!(backup.find(name).is_some());
+            let random = &mut Random::from_key([0; 32]);
+            let (_, snapshot) = disk::read_log(bootstrap(backup, NodeId(1), random), random).unwrap();
+            assert_eq!(snapshot.unwrap().log_version, version);
+        }
+    }
 }

@@ -10,7 +10,7 @@ use super::feed::Feed;
 use super::name::ChannelName;
 use super::pattern::Pattern;
 use crate::auth::admission::TokenHash;
-use crate::base::name::NAME_BYTES_MAX;
+use crate::base::name::{NAME_BYTES_MAX, has_escape};
 use crate::base::random::Random;
 
 /// The `ttl` of a history whose messages never expire.
@@ -340,6 +340,14 @@ impl Channel {
     /// `None` unless the channel is a work queue.
     pub(crate) fn queue_features(&self) -> Option<&QueueFeatures> {
         Some(&self.storage.as_ref()?.queue.as_ref()?.features)
+    }
+
+    /// Whether its name, or a name or pattern in its settings, has an escape.
+    pub(crate) fn has_escape(&self) -> bool {
+        let dead_letters = self.queue_features().and_then(|features| features.dead_letters.as_ref());
+        self.name.as_ref().is_some_and(|name| has_escape(name.as_str()))
+            || dead_letters.is_some_and(|name| has_escape(name.as_str()))
+            || self.feed.as_ref().is_some_and(|feed| feed.channels.iter().any(|pattern| pattern.has_escape()))
     }
 
     /// Whether the channel is a work queue with a `concurrency` or a `rate`.

@@ -20,6 +20,8 @@ pub(crate) struct Reading {
     /// The nodes that have recently removed their leases.
     pub(crate) stopped: Vec<NodeSession>,
     pub(crate) without_webhooks: Vec<NodeSession>,
+    /// The lowest protocol version of the live nodes.
+    pub(crate) version: u64,
     pub(crate) was_evicted: bool,
     /// False for one lease after an outage or a reset of the engine.
     pub(crate) counts_absence: bool,
@@ -34,6 +36,7 @@ pub(crate) struct Leases {
     stopped: Arc<[NodeSession]>,
     /// The live nodes that lack `WRS_HOOKS`.
     without_webhooks: Arc<[NodeSession]>,
+    version: Option<u64>,
     read_at: Time,
     serial: u64,
     evictions: u64,
@@ -64,6 +67,7 @@ impl Leases {
             live: mut nodes,
             mut stopped,
             mut without_webhooks,
+            version,
             was_evicted,
             counts_absence,
         } = reading;
@@ -86,6 +90,7 @@ impl Leases {
             nodes: nodes.into(),
             stopped: stopped.into(),
             without_webhooks: without_webhooks.into(),
+            version: Some(self.version.filter(|_| !counts_absence).map_or(version, |known| known.min(version))),
             read_at: sent,
             serial,
             term: self.term + u64::from(is_new_term),
@@ -130,6 +135,11 @@ impl Leases {
     /// The live nodes in ascending order, including this one.
     pub(crate) fn nodes(&self) -> &[NodeSession] {
         &self.nodes
+    }
+
+    /// The lowest protocol version of the live nodes. `None` before the first renewal.
+    pub(crate) fn version(&self) -> Option<u64> {
+        self.version
     }
 
     /// When the call that read this list was sent.
@@ -214,6 +224,7 @@ mod tests {
             live,
             stopped,
             without_webhooks: Vec::new(),
+            version: 13,
             was_evicted: false,
             counts_absence,
         }

@@ -7,6 +7,7 @@ use ::http::StatusCode;
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
 use super::request::HttpRequest;
+use super::request::check_escapes;
 use crate::api::create::check_content_type;
 use crate::api::problem::Problem;
 use crate::api::rechecks::read_scope;
@@ -34,6 +35,7 @@ impl Rechecks {
     pub(super) fn start(&mut self, io: &mut Io, request: &HttpRequest) -> Result<(), Problem> {
         check_content_type(&request.head.headers)?;
         let scope = read_scope(request.body)?;
+        scope.channel.iter().try_for_each(|name| check_escapes(io.broker, name.as_str()))?;
         let tag = Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) };
         io.defer(request.stream, tag, ChannelId::NONE, io.cx.now + TIMEOUT);
         io.broker.recheck(&mut io.cx, tag, &scope);

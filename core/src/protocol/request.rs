@@ -18,7 +18,7 @@ use crate::auth::identity::Identity;
 use crate::base::cursor::Since;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::{ChannelId, ConnId};
-use crate::base::name::ChannelRef;
+use crate::base::name::{ChannelRef, escape, is_spelling_of};
 use crate::base::time::Time;
 use crate::broker::Broker;
 use crate::broker::bus::interface::Subscribe;
@@ -281,12 +281,17 @@ fn check_task_group(
     }
     api::queue::check_group(group)?;
     // A task that keeps failing blocks its group, so a user gets only their own, and never that of a schedule.
-    if grant.is_by_rights() && grant.identity().is_none_or(|identity| identity.user() != group) {
-        return Err(Problem::forbidden(
-            "A task from a user may have no \"group\" but that user's id, and one from an anonymous client none. Change it, \
-             or let your backend add the task with the API token or a token of the queue.",
+    if grant.is_by_rights() && grant.identity().is_none_or(|identity| !is_spelling_of(group, identity.user())) {
+        let own = grant.identity().map(|identity| format!(" to \"{}\"", escape(identity.user()))).unwrap_or_default();
+        return Err(Problem::new(
+            ::http::StatusCode::FORBIDDEN,
+            format!(
+                "A task from a user may have no \"group\" but that user's id, and one from an anonymous client none. Change it{own}, \
+             or let your backend add the task with the API token or a token of the queue."
+            ),
         ));
     }
+    check_escapes(broker, group)?;
     if broker.schedules().owns_group(broker.catalogue().name_of(id), group) {
         require_manager(grant, "The group of a schedule")?;
     }
@@ -302,10 +307,16 @@ fn check_task_group(
     Ok(Some(group.clone()))
 }
 
-/// The error for a change of the catalogue that some node could not read.
+/// The error for a change, name or group that some node could not read.
 pub(super) fn needs_upgrade() -> Problem {
-    let detail = "A node of the cluster runs an older version that does not support this change. Retry after all nodes have been upgraded.";
+    let detail = "A node or relay runs an older version that does not support this, such as an escape (!XX) in a name or group. \
+                  Retry after all of them have been upgraded.";
     Problem::unavailable(detail, RETRY_AFTER)
+}
+
+/// Checks that every node can read a name or group.
+pub(super) fn check_escapes(broker: &Broker, text: &str) -> Result<(), Problem> {
+    if broker.members().can_read(text) { Ok(()) } else { Err(needs_upgrade()) }
 }
 
 /// A change that cannot be stored is not made.

@@ -17,6 +17,7 @@ use super::versions::{
 use crate::auth::admission::TokenHash;
 use crate::auth::channel_pattern::ChannelPattern;
 use crate::base::id::ChannelId;
+use crate::base::versions::ESCAPES_SINCE;
 use crate::model::channel::{Channel, ChannelText, Properties, QueueFeatures, QueueSettings, Retention, Slow, Storage};
 use crate::model::feed::{Events, Feed, FeedKey, PATTERNS_MAX};
 use crate::model::name::ChannelName;
@@ -60,6 +61,7 @@ impl Channel {
             (*shared, SHARED_SINCE),
             (self.queue_features().is_some_and(|features| *features != QueueFeatures::NONE), TASKS_SINCE),
             (self.has_lease_limits(), LEASE_LIMITS_SINCE),
+            (self.has_escape(), ESCAPES_SINCE),
         ];
         requirements.into_iter().filter(|(is_used, _)| *is_used).map(|(_, since)| since).fold(pattern.since(), u8::max)
     }

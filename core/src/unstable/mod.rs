@@ -22,6 +22,7 @@ export! {
     id = base::id { ChannelId, ClientId, NodeId, NodeSession }
     members = model::members { Member, Members, NodeChange }
     metrics = telemetry::metrics { Counter, Gauge }
+    name = base::name { escape, invalid_character }
     owner = broker::router::owner { owner_shard }
     pattern = model::pattern { Pattern, To, envelope, words }
     pusher = protocol::pusher::codec { sign }

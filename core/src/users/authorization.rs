@@ -215,7 +215,13 @@ fn explain(
         return Denied::NameTooDeep { pattern: pattern.to_string(), is_for_publishing };
     }
     // A backend may have had its own reason.
-    match rules.missing_claim(name.as_str(), claims, wanted).filter(|_| namespaces.endpoint(name).is_none()) {
+    if namespaces.endpoint(name).is_some() {
+        return denied;
+    }
+    if let Some(segment) = rules.unescaped_claim(name.as_str(), claims, wanted) {
+        return Denied::UnescapedClaim { segment, is_for_publishing };
+    }
+    match rules.missing_claim(name.as_str(), claims, wanted) {
         Some(claim) => Denied::MissingClaim { claim: claim.as_str().to_owned(), is_for_publishing },
         None => denied,
     }

@@ -14,7 +14,7 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::text::{self, shorten};
 use crate::model::channel::Channel;
 use crate::model::feed::Feed;
-use crate::model::name::{ChannelName, NAME_BYTES_MAX, is_segment};
+use crate::model::name::{CHARACTERS, ChannelName, NAME_BYTES_MAX, is_segment};
 use crate::model::pattern::Pattern;
 use crate::model::settings::{Context, PartialSettings, SETTINGS, Scope};
 use crate::settings::{BridgeSettings, BridgeSystem, Config};
@@ -256,8 +256,7 @@ impl Namespaces {
         let mut namespaces = BoxedMap::new();
         for (name, node) in Node::root(&json)?.entries()? {
             if !is_segment(&name) || name.len() + ":x".len() > NAME_BYTES_MAX {
-                let rule =
-                    "it is the part of a channel name before the first colon, made of A-Z a-z 0-9 _ - . @ | = + ~";
+                let rule = format!("it is the part of a channel name before the first colon, made of {CHARACTERS}");
                 return Err(format!("invalid namespace {:?}: {rule}", shorten(&name)));
             }
             let namespace = Namespace::parse(&name, &node, config)?;

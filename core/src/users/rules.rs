@@ -53,8 +53,17 @@ impl Rules {
 
     /// A pattern that would grant one of the `wanted` rights on a channel if its last `*` matched several segments.
     pub(super) fn short_pattern(&self, name: &str, claims: &Value, wanted: Permissions) -> Option<&ChannelPattern> {
-        let mut patterns = self.granting(wanted).filter(|rule| rule.holds_for(claims)).flat_map(|rule| &rule.channels);
-        patterns.find(|pattern| pattern.is_too_short_for(name, claims))
+        self.patterns(claims, wanted).find(|pattern| pattern.is_too_short_for(name, claims))
+    }
+
+    /// The segment of a placeholder's claim, if a name has that claim without its escapes.
+    pub(super) fn unescaped_claim(&self, name: &str, claims: &Value, wanted: Permissions) -> Option<String> {
+        self.patterns(claims, wanted).flat_map(ChannelPattern::claims).find_map(|path| path.unescaped_in(name, claims))
+    }
+
+    /// The patterns that grant one of the `wanted` rights to a user with these claims.
+    fn patterns(&self, claims: &Value, wanted: Permissions) -> impl Iterator<Item = &ChannelPattern> {
+        self.granting(wanted).filter(|rule| rule.holds_for(claims)).flat_map(|rule| &rule.channels)
     }
 
     fn granting(&self, wanted: Permissions) -> impl Iterator<Item = &Rule> {

@@ -3,7 +3,7 @@
 use std::thread;
 
 use serde_json::{Value, json};
-use wrs_tests::real::{API_TOKEN, Cluster, Response, Server, scenario};
+use wrs_tests::real::{API_TOKEN, Cluster, Kind, Response, Runtime, Server, scenario, until};
 
 use crate::catalogue::Dirs;
 
@@ -71,6 +71,56 @@ fn names_and_revocations_are_replicated_and_recovered_from_disk() {
                 assert_eq!((&channel["data"]["id"], &channel["data"]["presence"]), (id, &json!(true)));
             }
             assert_eq!(manage(server, "GET", "/revocations", "").json()["data"], json!([revocation]));
+        }
+    });
+}
+
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn escaped_names_and_groups_cross_nodes_and_are_recovered_from_disk() {
+    scenario(|runtime| {
+        let (_dirs, mut cluster) = Dirs::cluster(runtime, "escapes", &SETTINGS);
+        let mut client = cluster.node(0).connect(&format!("/channels/room:jos!C3!A9/connect?auth={API_TOKEN}"), &[]);
+        manage(cluster.node(1), "POST", "/channels/room:jos%21C3%21A9/messages", "hi");
+        assert_eq!(client.text(), "hi");
+        let queue = r#"{"pattern":"work-queue","queue":{"deadLetters":"room:jos!C3!A9"}}"#;
+        assert_eq!(manage(cluster.node(1), "PUT", "/channels/jobs:a!3Ab", queue).status, 201);
+        let target = |route: &str| format!("/channels/jobs:a!3Ab/{route}?group=o!27brien&auth={API_TOKEN}");
+        assert_eq!(cluster.node(2).send("POST", &target("messages"), &[], "task").status, 200);
+        for index in 0..3 {
+            cluster.kill(index);
+        }
+        for index in 0..3 {
+            cluster.start(index);
+        }
+        cluster.ready();
+        for server in cluster.running() {
+            let tasks = until("the storage has a leader", || {
+                Some(server.get(&target("tasks"))).filter(|tasks| tasks.status == 200)
+            });
+            assert_eq!(tasks.json()["data"][0]["group"], "o!27brien");
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs a released server: scripts/test-long"]
+fn escapes_are_refused_until_the_last_node_is_upgraded_needs_released() {
+    scenario(|runtime| {
+        let (_dirs, mut cluster) =
+            Dirs::cluster(&Runtime { kind: Kind::Released, ..*runtime }, "escapes-beside", &SETTINGS);
+        for index in 0..3 {
+            cluster.kill(index);
+            cluster.run_as(index, *runtime);
+            cluster.start(index);
+            cluster.ready();
+            let put = || manage(cluster.node(0), "PUT", "/channels/room:a!3Ab", "");
+            if index < 2 {
+                assert!(put().text().contains("!XX"), "{}", put().text());
+                assert_eq!(manage(cluster.node(0), "POST", "/channels/room:a!3Ab/messages", "hi").status, 503);
+            } else {
+                until("all nodes have announced their version", || (put().status == 201).then_some(()));
+            }
         }
     });
 }

@@ -4,6 +4,7 @@
 // first, which stops the writer, and then saves what the stream holds. A later request completes what a crash has left half done.
 import { warn } from '../../backend/http.js';
 import { randomId } from '../../backend/random-id.js';
+import { segment } from '../../src/segments.js';
 import { CHANGE_NAME } from '../notification.js';
 import { compareDigest } from './digest.js';
 import { askBeforeTurn, newMessageId } from './hooks.js';
@@ -55,7 +56,7 @@ export class Conversation {
     this.#background = background;
     this.#user = user;
     this.#id = id;
-    this.#channel = `${settings.namespaces.conversations}:${user}`;
+    this.#channel = `${settings.namespaces.conversations}:${segment(user)}`;
     this.#row = new Row(settings.store, user, id, ({ stream }, after) => {
       background.add(`notify ${this.#channel}`, settings.relay.publish(this.#channel, id, { name: CHANGE_NAME }));
       // A tab runs tools and continues an agent only when it reads the stream, and it may be offline now.
@@ -161,7 +162,7 @@ export class Conversation {
 
   /** @param {string} turnId */
   #streamOf(turnId) {
-    return `${this.#settings.namespaces.stream}:${this.#user}:${turnId}`;
+    return `${this.#settings.namespaces.stream}:${segment(this.#user)}:${turnId}`;
   }
 
   /** @param {State} state @param {Pick<Turn, 'body'> & Partial<Turn>} previous The turn to retry, or the body and context of a new one. */

@@ -13,8 +13,6 @@ export { memoryStore } from './memory-store.js';
 const CONCURRENCY = 20;
 // A tab can post the whole conversation, whose last answer may have taken it past `maxBytes`.
 const REQUEST_SIZE_FACTOR = 2;
-// A user is one segment of a channel's name. With a colon, the streams of `ada:x` would be readable by `ada`.
-const USER = /^[\w.@|=+~-]+$/;
 
 /** @param {ChatRouteOptions} options @returns {ChatRoute} */
 export function chatRoute(options) {
@@ -29,9 +27,7 @@ export function chatRoute(options) {
     try {
       const user = (await settings.user(request)) ?? null;
       if (user === null) throw new Refusal('no-user');
-      if (typeof user !== 'string' || !USER.test(user)) {
-        throw new TypeError('user must return null, or a string of the characters A-Z a-z 0-9 _ - . @ | = + ~');
-      }
+      if (typeof user !== 'string') throw new TypeError('user must return null or a string.');
       return await respond(request, (id, expectedUser) => {
         if (expectedUser && expectedUser !== user) throw new Refusal('other-user');
         return new Conversation(settings, background, user, checkId(id));

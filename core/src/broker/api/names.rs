@@ -23,7 +23,9 @@ impl Broker {
     /// After `Access::Create`: whether a publish succeeds without creating the channel, because it has no subscribers and
     /// no history. Then call [`Broker::publish_absent`].
     pub(crate) fn is_publish_dropped(&self, name: &ChannelName) -> bool {
+        // The name would reach the wildcards of a node that cannot read it. Its creation is refused instead.
         open::is_publish_dropped(self.catalogue(), &self.settings.namespaces, name)
+            && self.members().can_read(name.as_str())
     }
 
     /// Whether messages for a name go to the bridge or to a wildcard.

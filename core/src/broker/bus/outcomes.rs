@@ -52,7 +52,7 @@ pub(crate) enum CreateError {
     /// The client's address has exceeded its creation rate.
     TooOften,
     NoFreeId,
-    /// A member runs an older version.
+    /// A member or another relay runs an older version.
     TooNew,
     /// The channel is durable, and a member has no data directory.
     NeedsDataDir,

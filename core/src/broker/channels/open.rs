@@ -27,7 +27,7 @@ use crate::broker::bus::outcomes::{CreateError, Opened};
 use crate::broker::bus::{Bus, Timer};
 use crate::broker::store;
 use crate::model::catalogue::{Catalogue, Command, CreationLimits, Outcome};
-use crate::model::name::ChannelName;
+use crate::model::name::{ChannelName, has_escape};
 use crate::model::pattern::Pattern;
 use crate::model::storage::StorageError;
 use crate::peer_message::engine::{Existence, OpenCaller};
@@ -379,6 +379,11 @@ impl Openings {
             InStore::Admitted => self.ask_store(bus, name, |_, _| true),
             _ if self.follow_catalogue(bus, &name) => {}
             InStore::Unknown if store::decides_existence(namespaces, &name) => {
+                if has_escape(name.as_str())
+                    && let Err(error) = store::check_escapes(bus)
+                {
+                    return self.finish(&name, Err(error));
+                }
                 let pending = self.pending.len() as u64;
                 self.ask_store(bus, name.clone(), |bus, opener| creates_freely(bus, namespaces, &name, opener, pending))
             }

@@ -9,9 +9,10 @@ use std::net::IpAddr;
 use super::Kind;
 use crate::auth::account::Account;
 use crate::base::id::ChannelId;
+use crate::base::versions::ESCAPES_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::control::{ControlRequests, Proposer};
-use crate::broker::bus::outcomes::{DefineLimit, Unsupported, Warning};
+use crate::broker::bus::outcomes::{CreateError, DefineLimit, Unsupported, Warning};
 use crate::broker::bus::relays::LeasedNamespaces;
 use crate::model::catalogue::{Catalogue, Command};
 use crate::model::channel::Channel;
@@ -21,6 +22,7 @@ use crate::model::name::{ChannelName, ChannelRef};
 use crate::model::pattern::Pattern;
 use crate::model::row_set::RowSet;
 use crate::model::settings::PartialSettings;
+use crate::model::storage::StorageError;
 use crate::peer_message::engine::OpenCaller;
 use crate::peer_message::relay::{Recipients, RelayRequest};
 use crate::redis::{Content, Open};
@@ -76,6 +78,12 @@ pub(in crate::broker) fn open(
     // The limits only affect the reported size, which matters only for a channel with an entry.
     let limits = entry(bus.catalogue, name).and_then(|channel| channel.history).unwrap_or_default();
     bus.send_to_engine(Content::Open(Open { caller, name: name.clone(), limits, creates, account }));
+}
+
+/// Checks that the store may get a name with an escape. An older relay would fail to read the lists that contain it.
+pub(in crate::broker) fn check_escapes(bus: &Bus) -> Result<(), CreateError> {
+    let version = bus.leases().version().ok_or(CreateError::Store(StorageError::EngineUnavailable))?;
+    if version >= ESCAPES_SINCE.into() && bus.all_support(ESCAPES_SINCE) { Ok(()) } else { Err(CreateError::TooNew) }
 }
 
 /// Whether all sources of a feed are shared. It cannot have both kinds.

@@ -25,6 +25,7 @@ use crate::model::channel::Slow;
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::protocol::io::Io;
 use crate::protocol::refusals::{RECEIVE_WITHDRAWN, RECHECK_FAILED};
+use crate::protocol::request::check_escapes;
 use crate::telemetry::refusals::Subject;
 
 /// The most wildcards of a connection.
@@ -90,6 +91,7 @@ impl Session<'_, '_> {
             return Err(Problem::too_many(detail, RETRY_AFTER).coded(ErrorCode::TooManySubscriptions));
         }
         self.check_subscription_limit()?;
+        check_escapes(self.io.broker, pattern.as_str())?;
         let snapshot = has_snapshots.then_some(settings.snapshot_max);
         let subscribed = self.io.broker.subscribe_wildcard(&mut self.io.cx, ID, &pattern, snapshot);
         let key = subscribed.map_err(|refusal| self.refusal(refusal))?;

@@ -180,6 +180,7 @@ impl Renewal {
             live: decode_sessions(live)?,
             stopped: decode_sessions(stopped)?,
             without_webhooks: decode_sessions(without_webhooks)?,
+            version: version.number()?,
             was_evicted: cx.leases.own() == Some(own) && has_rejoined,
             counts_absence: counts_absence.number()? == 1,
         };
@@ -189,7 +190,7 @@ impl Renewal {
 
         let limits = limits.items()?;
         let millis = millis.number()?;
-        let has_old_relay = version.number()? < PROTOCOL_MIN.into();
+        let has_old_relay = reading.version < PROTOCOL_MIN.into();
         let listed = reading.live.len();
         cx.leases = cx.leases.next(reading);
         let are_all_listed = cx.leases.nodes().len() == listed;

@@ -116,7 +116,7 @@ export function showChannels(root, params, signal) {
   const lists = [channelList(search, namespace, signal)];
   const form = filters(params, signal, () => lists.forEach((list) => list.restart()), {
     Search: searchInput('search', 'Part of a name or id'),
-    Namespace: searchInput('namespace', 'Exact name', '[\\w\\-.@\\|=+~]+'),
+    Namespace: searchInput('namespace', 'Exact name', '[\\w\\-.@\\|=+~!]+'),
   });
   const watch = requiresToken() && html('a', { class: 'button small', href: address('wildcard') }, 'Watch a pattern');
   root.append(heading('Channels', 'Open a channel to see its messages, users and webhooks.', watch), form, html('div', { class: 'panel card' }, lists[0].element));

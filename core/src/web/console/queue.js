@@ -159,7 +159,7 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
 
   const showSelected = () => show(states.find((state) => state === params.get('state')) ?? 'ready');
   showSelected();
-  const form = filters(params, signal, showSelected, { 'Only this group': searchInput('group', 'Exact name', '[\\w\\-.@\\|=+~:]+') });
+  const form = filters(params, signal, showSelected, { 'Only this group': searchInput('group', 'Exact name', '[\\w\\-.@\\|=+~!:]+') });
   const tools = html('div', { class: 'tools' }, html('button', { type: 'button', class: 'small', click: add }, 'Add a task'));
   return {
     element: card('Tasks', tools, html('div', { class: 'states', role: 'group', 'aria-label': 'State' }, ...tabs),

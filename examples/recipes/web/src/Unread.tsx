@@ -1,9 +1,10 @@
+import { segment } from 'wrs-client';
 import { useLive, useRelay } from 'wrs-client/react';
 import { api } from './api';
 
 export default function Unread({ room, lastShown }: { room: string; lastShown: number }) {
   const { user } = useRelay();
-  const { data, reload } = useLive(user && `unread:${user}`, {
+  const { data, reload } = useLive(user && `unread:${segment(user)}`, {
     load: ({ signal }) => api<Record<string, number>>('unread', { signal }),
     interval: 1,
   });

@@ -14,6 +14,7 @@ mod connections;
 mod console;
 mod conversions;
 mod durable;
+mod escapes;
 mod events;
 mod feeds;
 mod gateways;

@@ -25,8 +25,9 @@ use std::time::Duration;
 use crate::base::allowance::next_iteration;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
-use crate::base::name::{ChannelName, SEPARATOR};
+use crate::base::name::{ChannelName, SEPARATOR, has_escape};
 use crate::base::time::{Time, earlier};
+use crate::base::versions::ESCAPES_SINCE;
 use crate::broker::bus::interface::{
     AdapterId, Batch, Key, MatchedContent, MatchedItem, Notification, Publication, ShardAddr, Tag, WildcardEvent,
     WildcardRefusal,
@@ -247,14 +248,16 @@ impl Wildcards {
 
     /// An epoch is open, so the patterns can be announced.
     pub(in crate::broker) fn resume(&mut self, bus: &mut Bus) {
+        // A node may have been rolled back to a version that cannot read them.
+        if !bus.all_support(ESCAPES_SINCE) {
+            self.close(bus, |pattern| has_escape(pattern.as_str()));
+        }
         self.schedule(bus);
     }
 
-    /// Makes the adapters close the subscribers in some namespaces.
-    fn close(&self, bus: &mut Bus, is_affected: impl Fn(&str) -> bool) {
-        for (&key, subscriber) in
-            self.subscribers.iter().filter(|(_, subscriber)| is_affected(subscriber.pattern.namespace()))
-        {
+    /// Makes the adapters close the subscribers of some patterns.
+    fn close(&self, bus: &mut Bus, is_affected: impl Fn(&ChannelName) -> bool) {
+        for (&key, subscriber) in self.subscribers.iter().filter(|(_, subscriber)| is_affected(&subscriber.pattern)) {
             bus.notify(Tag { adapter: subscriber.adapter, key }, Notification::Wildcard(WildcardEvent::Unsupported));
         }
     }
@@ -360,7 +363,7 @@ impl Wildcards {
                 self.to_connect.extend(waiting.map(|(key, _)| *key));
             }
             WatchEvent::Interrupted(namespaces) => self.interrupt(|namespace| namespaces.contains(namespace)),
-            WatchEvent::Ended(namespaces) => self.close(bus, |namespace| namespaces.contains(namespace)),
+            WatchEvent::Ended(namespaces) => self.close(bus, |pattern| namespaces.contains(pattern.namespace())),
             WatchEvent::Removed(name) => self.on_channel_removed(bus, None, &name),
             WatchEvent::Names(step, names) => self.snapshots.on_names(bus, store, step, names),
             WatchEvent::Latest(step, values, again) => self.snapshots.on_values(bus, step, values, again),
