@@ -18,7 +18,7 @@ process.on('exit', () => rmSync(parent, { recursive: true }));
 export function importServer(version, edits = [], sdk = PACKAGES[version].ai) {
   const folder = mkdtempSync(join(parent, 'server-'));
   for (const name of ['ai', 'package.json']) cpSync(join(ROOT, 'clients/js', name), join(folder, name), { recursive: true });
-  symlinkSync(join(ROOT, 'clients/js/backend'), join(folder, 'backend'));
+  for (const name of ['backend', 'src']) symlinkSync(join(ROOT, 'clients/js', name), join(folder, name));
   mkdirSync(join(folder, 'node_modules'));
   symlinkSync(join(ROOT, 'tests/browser/node_modules', sdk), join(folder, 'node_modules/ai'));
   for (const [file, text, replacement] of edits) {

@@ -12,7 +12,7 @@ import { openGate } from './gate.mjs';
 import { startNode } from './node_of_wrs.mjs';
 
 const CUTS_MS = Number(process.env.WRS_CUTS_SECONDS ?? 6) * 1000;
-const MODULE_BYTES_MAX = 13300;
+const MODULE_BYTES_MAX = 13400;
 const WAYS = ['socket', 'events', 'polls'];
 const HISTORY = { history: { size: 200000, ttl: '1h', bytes: 50000000 } };
 

@@ -12,7 +12,7 @@ const AMBIGUOUS_PATH = /\/(\.|%(25)*2e){0,2}([/;]|%3b|$)|%(25)*(2f|5c|[01])|[\\#
 // A name has at most 200 bytes, and a namespace and a colon take at least two.
 const SEGMENT_LENGTH_MAX = 198;
 
-/** @type {typeof import('../wrs.d.ts').segment} clients/segments.json has the cases, which the server and the Python package share. */
+/** Escapes an id. clients/segments.json has the cases, which the server and the Python package share. @param {string | number} id */
 export function segment(id) {
   const text = Number.isSafeInteger(id) ? String(id) : id;
   // UTF-8 would turn all lone surrogates into the same character.

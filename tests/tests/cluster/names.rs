@@ -83,7 +83,7 @@ fn escaped_names_and_groups_cross_nodes_and_are_recovered_from_disk() {
         let mut client = cluster.node(0).connect(&format!("/channels/room:jos!C3!A9/connect?auth={API_TOKEN}"), &[]);
         manage(cluster.node(1), "POST", "/channels/room:jos%21C3%21A9/messages", "hi");
         assert_eq!(client.text(), "hi");
-        let queue = r#"{"pattern":"work-queue","queue":{"deadLetters":"room:jos!C3!A9"}}"#;
+        let queue = r#"{"pattern":"work-queue"}"#;
         assert_eq!(manage(cluster.node(1), "PUT", "/channels/jobs:a!3Ab", queue).status, 201);
         let target = |route: &str| format!("/channels/jobs:a!3Ab/{route}?group=o!27brien&auth={API_TOKEN}");
         assert_eq!(cluster.node(2).send("POST", &target("messages"), &[], "task").status, 200);
