@@ -302,7 +302,7 @@ impl Node {
                     tls: config.tls.is_some(),
                     shards: config.shards,
                 };
-                Format::Json(listening, self.boot.client_limit_event())
+                Format::Json(Box::new(listening), self.boot.client_limit_event())
             }
         };
         let started =
@@ -323,7 +323,7 @@ pub struct Greeting {
 #[derive(Debug)]
 enum Format {
     Text(String),
-    Json(Event, LogEvent),
+    Json(Box<Event>, LogEvent),
 }
 
 impl Greeting {
@@ -332,7 +332,7 @@ impl Greeting {
         match self.format {
             Format::Text(text) => self.log.write_line(text),
             Format::Json(listening, client_limit) => {
-                self.log.write(listening);
+                self.log.write(*listening);
                 self.log.write(client_limit);
             }
         }

@@ -110,7 +110,7 @@ impl Router {
         }
         // The polls that were chosen get nothing, and wait again.
         for (client, _) in assignments.iter().filter(|(client, _)| client.is_once()) {
-            owner.queue.to_tail(client);
+            owner.queue.move_to_tail(client);
         }
         unassigned(kind)
     }

@@ -51,7 +51,7 @@ impl OwnerState {
             return Err(Full);
         }
         self.clients.insert(client);
-        Ok((pull && channel.pattern.has_queue()).then(|| self.queue.to_tail(client)))
+        Ok((pull && channel.pattern.has_queue()).then(|| self.queue.move_to_tail(client)))
     }
 
     /// Removes a client, if present.

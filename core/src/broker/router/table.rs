@@ -103,6 +103,7 @@ pub(crate) struct ChannelEntry {
     /// The subscribers' positions, if the channel has a history.
     pub reading: Option<Box<Reading>>,
     /// Serial numbers of the publish-only clients that wait for replies.
+    #[expect(clippy::box_collection, reason = "few channels have any, and the box keeps every entry small")]
     pub publishers: Option<Box<BTreeSet<u64>>>,
     /// The local subscribers, by serial number.
     pub receivers: DenseMap<u64, Receiver>,

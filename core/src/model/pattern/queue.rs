@@ -51,7 +51,7 @@ impl Queue {
     }
 
     /// Moves or adds a client to the tail and returns its new position.
-    pub(crate) fn to_tail(&mut self, client: ClientId) -> u64 {
+    pub(crate) fn move_to_tail(&mut self, client: ClientId) -> u64 {
         self.0.get_or_insert_default().push_back(client)
     }
 
@@ -192,7 +192,7 @@ mod tests {
     fn messages_from_outside_are_distributed_evenly() {
         let mut queue = Queue::default();
         for n in 0..5 {
-            queue.to_tail(client(n));
+            queue.move_to_tail(client(n));
         }
         let mut got = [0; 5];
         for _ in 0..35 {
@@ -206,10 +206,10 @@ mod tests {
         let mut queue = Queue::default();
         let chosen = |assignment: Option<Assignment>| assignment.map(|assignment| assignment.client);
         assert_eq!(queue.choose(client(1)), None);
-        queue.to_tail(client(1));
+        queue.move_to_tail(client(1));
         assert_eq!(chosen(queue.choose(client(1))), Some(client(1)));
         assert_eq!(queue.choose_other(client(1)), None);
-        queue.to_tail(client(2));
+        queue.move_to_tail(client(2));
         for _ in 0..10 {
             assert_eq!(chosen(queue.choose(client(1))), Some(client(2)));
             assert_eq!(chosen(queue.choose_other(client(1))), Some(client(2)));
@@ -219,8 +219,8 @@ mod tests {
     #[test]
     fn one_shot_client_is_assigned_once() {
         let mut queue = Queue::default();
-        queue.to_tail(client(1).once());
-        queue.to_tail(client(2));
+        queue.move_to_tail(client(1).once());
+        queue.move_to_tail(client(2));
         let served = [(); 3].map(|()| queue.choose(client(99)).unwrap().client);
         assert_eq!(served, [client(1).once(), client(2), client(2)]);
     }
@@ -228,7 +228,8 @@ mod tests {
     #[test]
     fn new_owner_restores_the_order_from_positions() {
         let mut queue = Queue::default();
-        let mut positions: BTreeMap<ClientId, u64> = (0..5).map(|n| (client(n), queue.to_tail(client(n)))).collect();
+        let mut positions: BTreeMap<ClientId, u64> =
+            (0..5).map(|n| (client(n), queue.move_to_tail(client(n)))).collect();
         for step in 0..100u64 {
             let sender = client(step % 7);
             let assignment = queue.choose(sender).unwrap();
@@ -259,7 +260,7 @@ mod tests {
             for (step, n) in steps {
                 let who = client(n);
                 match step {
-                    0 => { queue.to_tail(who); model.retain(|c| *c != who); model.push_back(who); }
+                    0 => { queue.move_to_tail(who); model.retain(|c| *c != who); model.push_back(who); }
                     1 => { queue.remove(who); model.retain(|c| *c != who); }
                     _ => {
                         if model.len() > 1 && model.front() == Some(&who) { model.rotate_left(1); }
