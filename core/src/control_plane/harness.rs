@@ -437,13 +437,16 @@ impl Sim {
                 let Some(found) = self.links.get_mut(&link) else { return };
                 found.up = true;
                 let found = found.clone();
+                let version = found.ends.iter().map(|n| self.nodes[n].cluster.config.protocol).min().unwrap();
                 for (here, there) in [(0, 1), (1, 0)] {
                     let (from, introduction) = {
                         let peer = &self.nodes[&found.ends[there]];
                         (peer.from, peer.introduction.clone())
                     };
                     let session = found.sessions[there];
-                    self.with(found.ends[here], |cluster, now| cluster.link_up(now, session, &introduction, from));
+                    self.with(found.ends[here], |cluster, now| {
+                        cluster.link_up(now, session, &introduction, from, version)
+                    });
                 }
             }
             SimEvent::Down { node, session } => {

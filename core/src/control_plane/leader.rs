@@ -158,11 +158,15 @@ impl Cluster {
         self.end_lingering_of(node);
         self.cancel_departure(node, session);
         let Some(member) = self.members.get(node).filter(|_| !self.is_departing(node)) else { return };
+        // After a rollback, the other nodes would send the node messages that it cannot read, until it has announced its version.
+        let listed_version = member.version.min(self.config.protocol);
+        let is_rolled_back = self.links.get(session).is_some_and(|link| link.version() < listed_version);
         let Some(leadership) = &mut self.leadership else { return };
         let ends = member.session.filter(|old| leadership.end_now(*old, &self.timeouts));
         let begins = !deny_lease
             && member.session.is_none()
             && linked
+            && !is_rolled_back
             && leadership.request_live(node, session, applied, commit);
         if let Some(old) = ends {
             // The node uses a new session, so it has closed the clients of the old one.

@@ -25,6 +25,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) struct Link {
     introduction: Introduction,
     from: SocketAddr,
+    version: u8,
     since: Time,
 }
 
@@ -42,6 +43,11 @@ impl Link {
     /// Whether the node is connected through a loopback address.
     pub(super) fn is_loopback(&self) -> bool {
         self.from.ip().to_canonical().is_loopback()
+    }
+
+    /// The newest protocol version that both nodes support.
+    pub(super) fn version(&self) -> u8 {
+        self.version
     }
 
     /// When the link came up.
@@ -79,9 +85,16 @@ impl Links {
     }
 
     /// Records a new link, which becomes the newest one to its node.
-    pub(super) fn up(&mut self, now: Time, session: NodeSession, introduction: Introduction, from: SocketAddr) {
+    pub(super) fn up(
+        &mut self,
+        now: Time,
+        session: NodeSession,
+        introduction: Introduction,
+        from: SocketAddr,
+        version: u8,
+    ) {
         self.nodes.insert(introduction.node, session);
-        self.up.insert(session, Link { introduction, from, since: now });
+        self.up.insert(session, Link { introduction, from, version, since: now });
     }
 
     /// Records the updated introduction of a linked session. Returns false if there is no link to it.

@@ -355,14 +355,21 @@ impl Cluster {
     }
 
     /// Handles a new link to another session, whichever side initiated it.
-    pub(crate) fn link_up(&mut self, now: Time, session: NodeSession, introduction: &Introduction, from: SocketAddr) {
+    pub(crate) fn link_up(
+        &mut self,
+        now: Time,
+        session: NodeSession,
+        introduction: &Introduction,
+        from: SocketAddr,
+        version: u8,
+    ) {
         self.advance(now);
         if !self.reaches_leader() && self.members.node_of(session).is_some() {
             // This node may have been the one that was cut off, so its other links get their full time to follow.
             // After a long outage, the dials that were started during it may have to time out first.
             self.links.restart_missing(if self.lease.is_lost() { now + self.config.dial_timeout } else { now });
         }
-        self.links.up(now, session, introduction.clone(), from);
+        self.links.up(now, session, introduction.clone(), from, version);
         self.cancel_departure(introduction.node, session);
         if self.leader == Some(introduction.node) {
             self.on_leader_link();

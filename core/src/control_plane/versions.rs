@@ -10,6 +10,8 @@
 //! version 12 joins while a change that needs version 13 is being proposed, the leader appends whichever comes first and
 //! rejects the other.
 //!
+//! A node that was rolled back becomes live only after its older version is in the member table (`leader`).
+//!
 //! Entries from earlier leaders need no special handling, because a leader applies all of them before it makes these
 //! decisions.
 

@@ -57,6 +57,31 @@ fn newer_changes_are_rejected_until_all_members_are_upgraded() {
     }
 }
 
+#[test]
+fn a_rolled_back_node_is_live_only_with_its_older_version() {
+    for seed in 0..seeds(6) {
+        let mut sim = Sim::new(seed);
+        sim.config.seeds = (0..3).map(Sim::address).collect();
+        for n in 0..3 {
+            sim.start_with_disk(n);
+        }
+        sim.converge_within(millis(20_000));
+        sim.run_for(millis(1_500));
+        let n = seed as usize % 3;
+        sim.kill(n);
+        sim.config.protocol = OLD;
+        sim.start_with_disk(n);
+        for _ in 0..10_000 {
+            sim.run_for(millis(1));
+            let session = sim.nodes[&n].cluster.session();
+            for members in sim.nodes.values().map(|peer| peer.cluster.members()) {
+                assert!(members.node_of(session).is_none() || !members.all_support(VERSION), "seed {seed}");
+            }
+        }
+        assert!(sim.is_converged(), "seed {seed}");
+    }
+}
+
 /// An older node requests to join while changes that it cannot read are being proposed.
 #[test]
 #[ignore = "long: scripts/test-long"]

@@ -202,7 +202,7 @@ impl PeerLinks {
         self.forget_earlier_sessions(now, introduction.node);
         self.mark_dirty(session);
         self.report(Event::LinkUp { node: introduction.node, session, address: from, version }, out);
-        self.events.push_back(LinkEvent::Up { session, introduction: introduction.clone(), from });
+        self.events.push_back(LinkEvent::Up { session, introduction: introduction.clone(), from, version });
         self.complete_dial(now, dial, introduction, from);
         Ok(())
     }

@@ -82,6 +82,8 @@ pub enum LinkEvent {
         introduction: Introduction,
         /// The peer's socket address.
         from: SocketAddr,
+        /// The newest protocol version that both nodes support.
+        version: u8,
     },
     /// The link to a node session is down. Reliable messages are queued for the next connection.
     Down {

@@ -416,8 +416,8 @@ impl Control {
         let now = io.cx.now;
         let cluster = &mut self.cluster;
         match event {
-            LinkEvent::Up { session: node_session, introduction, from } => {
-                cluster.link_up(now, node_session, &introduction, from)
+            LinkEvent::Up { session: node_session, introduction, from, version } => {
+                cluster.link_up(now, node_session, &introduction, from, version)
             }
             LinkEvent::Succeeded { session: node_session, introduction, .. } => {
                 cluster.on_address_taken_over(now, node_session, &introduction)
