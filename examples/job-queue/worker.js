@@ -11,7 +11,7 @@ function isPrime(number) {
 }
 
 // The short lease returns the job of a crashed worker soon. The default is 30 seconds.
-const counting = relay.work('jobs:primes', (task) => relay.stream(`stream:${segment(task.user)}:${task.cursor}`, async (out) => {
+const counting = relay.work('jobs:primes', (task) => relay.stream(`stream:${segment(task.user ?? '')}:${task.cursor}`, async (out) => {
   const { limit, crashAt, crashes } = task.json();
   if (!Number.isInteger(limit)) {
     out.error = 'The limit must be a whole number.';
@@ -34,7 +34,7 @@ const reporting = relay.work('jobs:failures', async (report) => {
   const { queue, cursor } = report.json();
   const task = await relay.task(queue, cursor);
   // Someone may have retried or discarded the dead letter since this report.
-  if (task?.state === 'dead') await relay.closeStream(`stream:${segment(task.user)}:${cursor}`, { error: 'The job keeps crashing its worker.' });
+  if (task?.state === 'dead') await relay.closeStream(`stream:${segment(task.user ?? '')}:${cursor}`, { error: 'The job keeps crashing its worker.' });
 }, { lease: 3 });
 
 await Promise.all([counting, reporting]);
