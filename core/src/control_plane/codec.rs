@@ -32,15 +32,20 @@ use crate::webhook::HookChange;
 pub use crate::settings::PROTOCOL as VERSION;
 pub(crate) use crate::settings::PROTOCOL_MIN as VERSION_MIN;
 
+// The tag of each command. A creation uses the oldest of four layouts that can represent the channel: `CREATE` for one without a name or
+// further settings, then `CREATE_WITH_ATTRIBUTES`, `CREATE_WITH_STORAGE`, and `CREATE_WHOLE` with all settings.
 const CREATE: u8 = 1;
 const DELETE: u8 = 2;
 const RESET: u8 = 3;
+// A node becomes a member or stops being one.
 const JOIN: u8 = 4;
 const LEAVE: u8 = 5;
+// A member's session begins, ends, or has closed its clients.
 const LIVE: u8 = 6;
 const GONE: u8 = 7;
 const CLOSED: u8 = 8;
 const HOOK: u8 = 9;
+// A scoped token is added or revoked.
 const ADMIT: u8 = 16;
 const REVOKE: u8 = 17;
 // `handover` uses 18, and `storage_codec` those from 0x70.
@@ -50,6 +55,7 @@ const LIFT_REVOCATION: u8 = 21;
 const CREATE_WITH_STORAGE: u8 = 22;
 const UPDATE: u8 = 23;
 const CREATE_WHOLE: u8 = 24;
+/// A durable channel replaces one in memory.
 const CONVERT: u8 = 25;
 const HOOK_WITH_OPTIONS: u8 = 0x60;
 

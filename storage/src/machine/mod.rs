@@ -8,27 +8,19 @@
 //!
 //! Postcard identifies fields and variants by position, so the types named here only ever gain variants at the end.
 //!
-//! Format 2 adds the lease key, and a last field to the state of tasks that are leased with it. A store without the key has format 1.
-//! It also adds the rows of groups, errors and unreported dead letters, the long form of a body, and optional last fields in a
-//! queue's header and a task's state, and the rows of feeds.
+//! | Format | Starts with | Adds |
+//! |---|---|---|
+//! | 1 | An empty store | Histories and work queues |
+//! | 2 | The key that signs leases | Task groups, errors, unreported dead letters, feeds, and further fields of a task |
+//! | 3 | `Command::UseFormat3` | A compact log of idempotency keys (`key_log`). An append trims a history by cached byte totals (`spans`). |
+//! | 4 | `Command::UseFormat4`, or the first operation that needs it | Schedules, and a queue's *controls*: its pause, limits and totals |
+//! | 5 | `Command::UseFormat5`, or the first operation that needs it | Schedules outside their queues, the records of finished tasks, the wall clock, and whether a task's previous lease was lost |
+//! | 6 | `Command::UseFormat6` | The record of a finished task replaces older ones even if the records exceed their room. `Operation::AppendMixed` needs this format, but writes the same rows as single appends. |
 //!
-//! Format 3 starts with `Command::UseFormat3`. New idempotency keys then go to a `key_log::KeyLog`, and appends trim a history by
-//! `spans`.
+//! A format extends an existing row only by optional last fields. Shards request only format 6. The rules of the earlier formats remain,
+//! because replicas replay a log from different checkpoints and must reach identical rows.
 //!
-//! Format 4 starts with `Command::UseFormat4`, or with the first operation that needs it. It adds the rows of schedules, and optional
-//! last fields to a queue's header, a group's row, the ready index, a task's state and its error.
-//!
-//! Format 5 starts with `Command::UseFormat5`, or with the first operation that needs it. It adds the rows of schedules outside their
-//! queues, and leases say whether the previous one was lost.
-//! Format 5 also adds the records of finished tasks, the wall clock, and optional last fields to a queue's header and to the leased
-//! and dead indexes.
-//!
-//! Format 6 starts with `Command::UseFormat6`. A new record then replaces older ones even if they exceed their room. The format adds
-//! optional last fields to a queue's header and to its index of records. `Operation::AppendMixed` needs this
-//! format, but writes the same rows as single appends.
-//!
-//! Shards request only format 6. The rules of the earlier formats remain, because replicas replay a log from different checkpoints and
-//! must reach identical rows.
+//! *Log time* is the replicated clock in the entries. A *generation* ends with each recovery of the store, which ends all leases.
 //!
 //! A **log entry** is an `entry::Entry` in postcard.
 //!

@@ -1,7 +1,8 @@
 //! The lifecycle of a node's storage replica: opening its files, receiving a copy from the leader, recovery, and closing after an error.
 //!
 //! To *found* a Raft group is to create it. The cluster's *control log* records that as a `Founding`, so that all nodes use the same group.
-//! An *incarnation* is a random number that tells a node's files from its earlier ones.
+//! An *incarnation* is a random number that tells a node's files from its earlier ones. A *recovery* founds a new group from the
+//! best surviving data, after a majority of the replicas is lost. For that, each node reports an `Inventory` of its files.
 
 use super::aside;
 use super::checkpoint::{Checkpoint, LogState, Position};
@@ -32,7 +33,7 @@ enum State {
     Vacant {
         incarnation: u64,
         files: Files,
-        /// What data the files could contribute to a recovery, once one has asked.
+        /// What data the files could contribute to a recovery. It is determined when a recovery first requests it.
         inventory: Option<Inventory>,
     },
     Open(Box<Replica>),
@@ -105,7 +106,7 @@ impl Lifecycle {
         matches!(self.state, State::Vacant { files: Files::Foreign, .. })
     }
 
-    /// Extends the replica's log time and the wait for readiness by `stall_ms`, during which the thread was blocked.
+    /// The thread was blocked for `stall_ms`. That time counts neither towards the wait for readiness nor on the replica's clock.
     pub(super) fn postpone(&mut self, stall_ms: u64) {
         self.readiness.postpone(stall_ms);
         if let Some(replica) = self.replica() {
@@ -424,11 +425,11 @@ impl Lifecycle {
         if let Some(refusal) = recovery.refusal(cx, inventory, self.open_replica()) {
             return Err(refusal);
         }
-        let found = match &self.state {
+        let stored = match &self.state {
             State::Open(replica) => Ok(Some(replica.last_checkpoint().clone())),
-            _ => files::open_store(cx, Check::First).map(|found| found.map(|(_, checkpoint)| checkpoint)),
+            _ => files::open_store(cx, Check::First).map(|store| store.map(|(_, checkpoint)| checkpoint)),
         };
-        let checkpoint = match found {
+        let checkpoint = match stored {
             Ok(checkpoint) => checkpoint,
             Err(StoreError::Damaged(_)) if recovery.discards_data() => None,
             Err(error) => {

@@ -1,7 +1,8 @@
 //! Starts the operations of a multiplexed connection, such as `subscribe` and `publish`, and completes them when the broker responds.
 //!
 //! Operations on one channel keep their order by waiting in that channel's queue, its *lane*. A waiting operation is *charged* to the
-//! node's client memory limit. The *backend* is the application's authorization endpoint.
+//! node's client memory limit. The *backend* is the application's authorization endpoint, and a subscription *holds* the rights that it has
+//! granted. An operation that waits for its *turn* continues in a later iteration of the event loop, so that one connection cannot block the shard.
 
 use std::time::Duration;
 
@@ -29,13 +30,13 @@ use crate::users::Access;
 
 /// How long a publish, the creation of a channel, the loading of JWT keys or a request to the backend may take.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a `subscribe` may wait in the shard's task queue. That queue always advances, and a refusal would only add a retry to it.
+/// How long a `subscribe` may wait in the shard's task queue. It is long, because a refused client would only retry and wait again.
 const TURN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The work of one delivery, in the unit of an `Allowance`.
 const DELIVERY_COST: usize = 64;
 
-/// The work done since the shard's output had `actions` entries, in the unit of an `Allowance` (bytes copied).
+/// Estimates the work of the effects that were emitted after the first `actions`, in the unit of an `Allowance` (bytes copied).
 pub(super) fn work_since(io: &Io, actions: usize) -> usize {
     io.cx.out.len().saturating_sub(actions) * DELIVERY_COST
 }
