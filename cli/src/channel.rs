@@ -5,7 +5,7 @@ use std::fmt;
 use serde_json::{Value, json};
 use smol::future::Future;
 use wrs_core::config::Config;
-use wrs_core::unstable::name::{escape, invalid_character};
+use wrs_core::unstable::name::{explain_invalid, invalid_rest};
 use wrs_core::unstable::pattern::Pattern;
 use wrs_core::unstable::text;
 
@@ -220,7 +220,7 @@ fn token_in(argument: String) -> Result<String, Failure> {
 
 /// Whether a text has the characters of a channel name. The node checks the rest.
 pub(crate) fn is_name(text: &str) -> bool {
-    text.contains(':') && invalid_character(text).is_none()
+    text.contains(':') && invalid_rest(text).is_none()
 }
 
 fn is_name_or_wildcard(text: &str) -> bool {
@@ -245,10 +245,10 @@ fn check_id(id: &str) -> Result<(), Failure> {
         || !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     {
         true => Ok(()),
-        false => Err(match invalid_character(&id.replace('*', "_")).filter(|_| id.contains(':')) {
-            Some(other) => {
-                Failure::usage(format!("{NOT_A_CHANNEL}; in a name, write {other:?} as {}", escape(&other.to_string())))
-            }
+        // The error quotes a segment, so it must not be part of a URL, which may have a token.
+        false if !id.contains(':') || id.contains(['/', '?', '#']) => Err(Failure::usage(NOT_A_CHANNEL)),
+        false => Err(match id.split(':').filter(|segment| *segment != "*").find_map(explain_invalid) {
+            Some(why) => Failure::usage(format!("CHANNEL {why}")),
             None => Failure::usage(NOT_A_CHANNEL),
         }),
     }
@@ -370,8 +370,9 @@ mod tests {
     #[test]
     fn a_name_may_have_escapes_and_a_refusal_shows_the_missing_one() {
         assert!(Channel::new("user:jos!C3!A9", None).is_ok() && is_wildcard("user:org!3Aada:*"));
-        let expected = format!("{NOT_A_CHANNEL}; in a name, write 'é' as !C3!A9");
+        let expected = r#"CHANNEL contains "é". Use segment(), which writes "josé" as "jos!C3!A9"."#;
         assert_eq!(Channel::new("user:josé", None), Err(Failure::usage(expected)));
+        assert_eq!(check_id("room:1?token=secret"), Err(Failure::usage(NOT_A_CHANNEL)));
     }
 
     #[test]

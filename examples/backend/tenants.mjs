@@ -1,7 +1,7 @@
 // The multi-tenant backend of docs/backend.md, in Node.js.
 
 import express from 'express';
-import { Relay, SignatureError, verifyAuthorize } from 'wrs-client/backend';
+import { Relay, SignatureError, segment, verifyAuthorize } from 'wrs-client/backend';
 
 const relay = new Relay('http://127.0.0.1:8080', process.env.WRS_AUTH_TOKEN);
 const rooms = new Map([
@@ -18,9 +18,10 @@ app.post('/authorize', express.raw({ type: '*/*' }), (request, response) => {
 });
 
 app.get('/online/:org', (request, response) => {
-  const prefix = `user:${request.params.org}:`;
+  const prefix = `user:${segment(request.params.org)}:`;
   const names = [...feed.occupancy.keys()].filter((name) => name.startsWith(prefix));
-  response.json(names.map((name) => name.slice(prefix.length)).sort());
+  // Reverses segment().
+  response.json(names.map((name) => decodeURIComponent(name.slice(prefix.length).replaceAll('!', '%'))).sort());
 });
 
 app.delete('/members/:room/:user', async (request, response) => {

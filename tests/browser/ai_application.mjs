@@ -26,7 +26,7 @@ let users = 0;
 
 before(async () => {
   dataDir = mkdtempSync(join(tmpdir(), 'wrs-ai-'));
-  node = await startNode({ ...SETTINGS, WRS_NAMESPACES: JSON.stringify(NAMESPACES), WRS_DATA_DIR: dataDir });
+  node = await startNode({ ...SETTINGS, WRS_NAMESPACES: JSON.stringify(NAMESPACES), WRS_DATA_DIR: dataDir, WRS_ESCAPES: 'true' });
   relay = new Relay(node.origin, SETTINGS.WRS_AUTH_TOKEN);
 });
 after(async () => {

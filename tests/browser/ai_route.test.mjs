@@ -7,9 +7,10 @@ import { PACKAGES } from './agent.mjs';
 import { ANSWERED, Application, DURING_TOOL, deferred, lines, relay, show, soon } from './ai_application.mjs';
 import { RouteApplication } from './ai_route_application.mjs';
 import { importReleasedChat } from './chat_packages.mjs';
+import { startNode } from './node_of_wrs.mjs';
 import { freePort } from './ports.mjs';
 import { describeOnTransports } from './transports.mjs';
-import { sign } from './users.mjs';
+import { SETTINGS, sign } from './users.mjs';
 
 const released = await importReleasedChat();
 
@@ -204,6 +205,19 @@ describe('chatRoute', { concurrency: true }, () => {
     assert.match(await (await app.post(prompt('a'))).text(), /"stream:ada!3Ax:/);
     assert.match(JSON.stringify(await app.load()), /"conversations:ada!3Ax"/);
     app.tool.resolve('done');
+  });
+
+  test('saves nothing for a user who cannot have a stream', async (t) => {
+    const withoutEscapes = await startNode(SETTINGS);
+    t.after(() => withoutEscapes.stop());
+    for (const [user, options, error] of [
+      ['田'.repeat(20), {}, /too long/],
+      ['josé', { relay: new Relay(withoutEscapes.origin, SETTINGS.WRS_AUTH_TOKEN) }, /escapes = true/],
+    ]) {
+      const app = new RouteApplication(t, 7, { user: () => user, ...options });
+      await assert.rejects(app.post(prompt('a')), error);
+      assert.ok(!(await app.store.load(user, 'a chat')));
+    }
   });
 
   test('explains wrong options and stores', async (t) => {

@@ -188,9 +188,9 @@ def test_the_multi_tenant_backend(stack, binary, project, language):
     assert reader.call("POST", reader.backend, "/authorize", json={}).status_code == 401
 
     (ada, results), (bob, _) = (reader.user(name, "acme", f"user:acme:{name}", ROOM) for name in ("ada", "bob"))
-    eve, refusals = reader.user("eve", "globex", "user:globex:eve", "user:acme:eve", ROOM)
+    eve, refusals = reader.user("ève", "globex", "user:globex:!C3!A8ve", "user:acme:eve", ROOM)
     assert (results, refusals) == (["open", "open"], ["open", "may-not-receive", "may-not-receive"])
-    eventually(lambda: online() == [["ada", "bob"], ["eve"]], online)
+    eventually(lambda: online() == [["ada", "bob"], ["ève"]], online)
     assert ask(ada, op="publish", channel=ROOM, data="one")["event"] == "ok"
     eventually(lambda: archived() == [f"{ROOM} ada one"], archived)
 

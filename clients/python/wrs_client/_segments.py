@@ -5,6 +5,7 @@ Percent-encoding is not enough, because URL parsers resolve dots, and some proxi
 
 import json
 import re
+from uuid import UUID
 
 from ._errors import RelayError
 
@@ -27,15 +28,15 @@ class BadName(RelayError, ValueError):
         super().__init__(message, 400, "bad-name")
 
 
-def segment(id: str | int) -> str:
+def segment(id: str | int | UUID) -> str:
     """Returns an id as one segment of a channel name, or as a group: `org:user` becomes `org!3Auser`.
 
-    Different ids have different segments. Raises `ValueError` if the result exceeds 198 bytes, or unless the id is an integer or a
-    non-empty string of valid Unicode.
+    Different ids have different segments. Raises `ValueError` if the result exceeds 198 bytes, or unless the id is an integer, a
+    `UUID` or a non-empty string of valid Unicode.
     """
-    text = str(id) if type(id) is int else id
+    text = str(id) if type(id) is int or isinstance(id, UUID) else id
     if not isinstance(text, str) or not re.fullmatch(r"[^\ud800-\udfff]+", text):
-        raise BadName("An id must be an integer, or a non-empty string of valid Unicode.")
+        raise BadName("An id must be an integer, a UUID, or a non-empty string of valid Unicode.")
     escaped = NEEDS_ESCAPE.sub(lambda byte: b"!%02X" % byte[0][0], text.encode())
     if len(escaped) > SEGMENT_LENGTH_MAX:
         raise BadName("The id is too long for a channel name.")

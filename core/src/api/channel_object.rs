@@ -18,7 +18,9 @@ use crate::model::rate;
 
 impl From<BadName> for Problem {
     fn from(error: BadName) -> Self {
-        Problem::bad_request(error.to_string()).coded(ErrorCode::BadName).public()
+        let problem = Problem::bad_request(error.to_string()).coded(ErrorCode::BadName);
+        // The quoted segment may contain a secret, as in `room:1?token=…`.
+        if matches!(error, BadName::Character(_)) { problem } else { problem.public() }
     }
 }
 

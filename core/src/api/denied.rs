@@ -115,6 +115,11 @@ impl From<Denied> for Problem {
     fn from(denied: Denied) -> Self {
         match denied {
             Denied::NoChannel => Problem::no_channel(),
+            Denied::EscapesDisabled => Problem::bad_request(
+                "A name or group contains \"!\", and escapes are off (WRS_ESCAPES). Build all names and groups with segment(), and \
+                 then set escapes = true.",
+            )
+            .coded(ErrorCode::BadName),
             Denied::MissingToken => Problem::unauthorized(
                 "A channel token is required. Pass it as \"Authorization: Bearer TOKEN\" or as ?token=TOKEN.",
             )

@@ -17,7 +17,7 @@ use super::warnings::Warnings;
 use crate::base::cursor::{Cursor, LogId};
 use crate::base::duration::{self, DurationError};
 use crate::base::error_code::ErrorCode;
-use crate::base::name::{CHARACTERS, NAME_BYTES_MAX, escape, invalid_character};
+use crate::base::name::{CHARACTERS, NAME_BYTES_MAX, explain_invalid};
 use crate::base::text;
 use crate::codec::http::Query;
 use crate::codec::members::{self, BodyFault};
@@ -207,13 +207,14 @@ pub(crate) fn replace_needs_group() -> Problem {
 }
 
 pub(crate) fn check_group(group: &str) -> Result<(), Problem> {
-    let hint = match invalid_character(group) {
-        None if (1..=NAME_BYTES_MAX).contains(&group.len()) => return Ok(()),
-        None => String::new(),
-        Some(character) => format!(" It contains {character:?}, whose escape is {}.", escape(&character.to_string())),
-    };
-    Err(malformed(format!("The group must have 1 to {NAME_BYTES_MAX} of the characters : {CHARACTERS}.{hint}"))
-        .public())
+    match explain_invalid(group) {
+        Some(why) => Err(malformed(format!("The group {why}"))),
+        None if (1..=NAME_BYTES_MAX).contains(&group.len()) => Ok(()),
+        None => {
+            Err(malformed(format!("The group must have 1 to {NAME_BYTES_MAX} of the characters : {CHARACTERS}."))
+                .public())
+        }
+    }
 }
 
 /// Reads the filter `group`. `filters::check` has refused an empty one on the routes that change tasks.
@@ -346,6 +347,15 @@ pub(crate) enum QueueRequest {
 }
 
 impl QueueRequest {
+    /// Its filter `group`.
+    pub(crate) fn group(&self) -> Option<&str> {
+        match self {
+            QueueRequest::ListTasks { group, .. } => group.as_deref(),
+            QueueRequest::Write(Operation::CancelGroup(_, group, _)) => Some(group),
+            _ => None,
+        }
+    }
+
     /// Whether it acknowledges a task with a result.
     pub(crate) fn has_results(&self) -> bool {
         match self {

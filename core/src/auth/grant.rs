@@ -37,6 +37,8 @@ pub(crate) enum Denied {
 
     // On named channels.
     NoNamedChannel,
+    /// The name has an escape, and `WRS_ESCAPES` is off.
+    EscapesDisabled,
     /// No channel has this name, and its namespace is not configured.
     NoNamespace,
     /// No channel has this name, and its namespace creates no channels on first use.

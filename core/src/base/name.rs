@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::base::id::ChannelId;
-use crate::base::text::{position, split};
+use crate::base::text::{position, shorten, split};
 
 /// The maximum length of a name in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 200;
@@ -26,12 +26,13 @@ pub(crate) const CHARACTERS: &str = "A-Z a-z 0-9 _ - . @ | = + ~, and !XX with c
 pub(crate) struct ChannelName(Arc<str>);
 
 /// Why a text is not a channel name. It is displayed as a sentence for the client.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum BadName {
     TooLong,
     SegmentCount,
     EmptySegment,
-    Character(char),
+    /// With the result of [`explain_invalid`], which quotes a part of the name.
+    Character(Box<str>),
     /// A `*` is the namespace, or only a part of a segment.
     Wildcard,
 }
@@ -45,13 +46,7 @@ impl fmt::Display for BadName {
             }
             BadName::EmptySegment => f.write_str("The channel name has an empty segment."),
             BadName::Wildcard => f.write_str("A * must be a whole segment after the namespace, as in room:*."),
-            BadName::Character(character) => {
-                let escaped = escape(&character.to_string());
-                write!(
-                    f,
-                    "The channel name contains {character:?}, whose escape is {escaped}. Segments may use {CHARACTERS}."
-                )
-            }
+            BadName::Character(why) => write!(f, "The channel name {why}"),
         }
     }
 }
@@ -69,7 +64,7 @@ fn spell(byte: u8) -> impl Iterator<Item = u8> {
 }
 
 /// The segment of an id, like `segment` in the packages. It may be empty or too long for a name.
-pub fn escape(id: &str) -> String {
+pub(crate) fn escape(id: &str) -> String {
     id.bytes().flat_map(spell).map(char::from).collect()
 }
 
@@ -89,21 +84,35 @@ pub(crate) fn is_spelling_of(text: &str, id: &str) -> bool {
     text == id && !has_escape(text)
 }
 
-/// The first character of a name or group that is not allowed. That is the `!` of an escape which [`escape`] would not write.
-pub fn invalid_character(mut text: &str) -> Option<char> {
+/// A name or group from its first character that is not allowed. That can be the `!` of an escape which [`escape`] would not write.
+pub fn invalid_rest(mut text: &str) -> Option<&str> {
     loop {
         text = text.get(text.bytes().position(|byte| !is_plain(byte) && char::from(byte) != SEPARATOR)?..)?;
         let byte = text.get(1..3).and_then(|digits| u8::from_str_radix(digits, 16).ok());
         if !byte.is_some_and(|byte| spell(byte).eq(text.bytes().take(3))) {
-            return text.chars().next();
+            return Some(text);
         }
         text = text.get(3..)?;
     }
 }
 
+/// Explains the first character of a segment or group that is not allowed. The result is a sentence without its subject.
+pub fn explain_invalid(text: &str) -> Option<String> {
+    let rest = invalid_rest(text)?;
+    let is_escape = |start: &&str| start.starts_with('!') && start.bytes().skip(1).all(|byte| byte.is_ascii_hexdigit());
+    // Suggesting `!21` for a misspelled escape would name the channel of another id.
+    if let Some(found) = rest.get(..3).filter(is_escape) {
+        return Some(format!(
+            "contains \"{found}\". An escape has capital digits, and is only for bytes that are not allowed. Use segment()."
+        ));
+    }
+    let (found, escaped) = (rest.chars().next()?.to_string(), shorten(&escape(text)));
+    Some(format!("contains {found:?}. Use segment(), which writes {:?} as \"{escaped}\".", shorten(text)))
+}
+
 /// Returns whether a text can be one segment of a name.
 pub(crate) fn is_segment(text: &str) -> bool {
-    !text.is_empty() && !text.contains(SEPARATOR) && invalid_character(text).is_none()
+    !text.is_empty() && !text.contains(SEPARATOR) && invalid_rest(text).is_none()
 }
 
 impl ChannelName {
@@ -120,8 +129,8 @@ impl ChannelName {
         if text.len() > NAME_BYTES_MAX {
             return Err(BadName::TooLong);
         }
-        if let Some(character) = invalid_character(text) {
-            return Err(BadName::Character(character));
+        if invalid_rest(text).is_some() {
+            return Err(BadName::Character(segments(text).find_map(explain_invalid).unwrap_or_default().into()));
         }
         let segments = || text.as_bytes().split(|byte| char::from(*byte) == SEPARATOR);
         if !(2..=SEGMENTS_MAX).contains(&segments().count()) {
@@ -269,10 +278,24 @@ mod tests {
     #[test]
     fn a_malformed_escape_is_refused() {
         for rest in ["!", "!2", "!2:0", "!+A", "!!21", "!2G", "!2é", "!é", "!20!", "!2*"] {
-            assert_eq!(ChannelName::parse_wildcard(&format!("a:{rest}")), Err(BadName::Character('!')), "{rest}");
+            let error = ChannelName::parse_wildcard(&format!("a:{rest}")).unwrap_err().to_string();
+            assert!(error.contains("contains \"!\""), "{rest}: {error}");
         }
-        assert_eq!(ChannelName::parse("a:%20"), Err(BadName::Character('%')));
+        assert!(matches!(ChannelName::parse("a:%20"), Err(BadName::Character(_))));
         assert!(ChannelName::parse_wildcard("a:!2A:*").is_ok() && !ChannelName::parse("a:!2A").unwrap().is_wildcard());
+    }
+
+    #[test]
+    fn an_error_spells_the_whole_segment_unless_it_has_a_misspelled_escape() {
+        let error = |name: &str| ChannelName::parse(name).unwrap_err().to_string();
+        assert_eq!(
+            error("a:b!20:o'é:c"),
+            r#"The channel name contains "'". Use segment(), which writes "o'é" as "o!27!C3!A9"."#
+        );
+        assert!(error(&format!("a:{}", "é".repeat(99))).ends_with(&format!(" \"{}…\".", "!C3!A9".repeat(10))));
+        for name in ["user:jos!c3!a9", "user:!61da"] {
+            assert!(error(name).contains("capital digits") && !error(name).contains("!21"), "{}", error(name));
+        }
     }
 
     proptest! {

@@ -78,6 +78,7 @@ impl Shared {
             catalogue: &self.catalogue,
             engine,
             lacks_definitions: self.common.lacks_definitions,
+            allows_escapes: self.common.allows_escapes,
         }
     }
 
@@ -136,6 +137,7 @@ impl Broker {
     pub(crate) fn configure(&mut self, config: &Config) {
         *self.settings.authenticator = Authenticator::new(config, &config.jwt);
         self.settings.namespaces = Arc::new(Namespaces::of(config));
+        self.shared.common.allows_escapes = config.escapes;
         self.shared.common.quotas.set_namespaces(&self.settings.namespaces);
         self.shared.common.leased_namespaces = store::leased_namespaces(&self.settings.namespaces);
         self.settings.schedules = Arc::new(Schedules::of(config));

@@ -8,8 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeId, NodeSession};
-use crate::base::name::has_escape;
-use crate::base::versions::ESCAPES_SINCE;
 use crate::settings::{Config, NodeAddress, PROTOCOL_MIN};
 
 /// A cluster member.
@@ -194,11 +192,6 @@ impl Members {
     /// A stored version can be below `PROTOCOL_MIN`, but such a node has to be upgraded before it can connect again.
     pub(crate) fn all_support(&self, version: u8) -> bool {
         version <= PROTOCOL_MIN || self.iter().all(|(_, member)| member.version >= version)
-    }
-
-    /// Returns whether every member can read a name or group.
-    pub(crate) fn can_read(&self, text: &str) -> bool {
-        !has_escape(text) || self.all_support(ESCAPES_SINCE)
     }
 
     /// Iterates over the ended sessions whose clients may still be connected.

@@ -50,6 +50,7 @@ impl From<CreateError> for Problem {
             ),
             CreateError::NoFreeId => unavailable("Almost all channel ids are in use. Increase WRS_ID_LENGTH."),
             CreateError::TooNew => needs_upgrade(),
+            CreateError::EscapesDisabled => Denied::EscapesDisabled.into(),
             CreateError::NeedsDataDir => {
                 let detail = "Durable channels and work queues need a data directory. Set WRS_DATA_DIR on every node.";
                 Problem::new(::http::StatusCode::CONFLICT, detail).coded(ErrorCode::NeedsDataDir)

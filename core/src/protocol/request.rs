@@ -18,7 +18,7 @@ use crate::auth::identity::Identity;
 use crate::base::cursor::Since;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::{ChannelId, ConnId};
-use crate::base::name::{ChannelRef, escape, is_spelling_of};
+use crate::base::name::{ChannelRef, escape, has_escape, is_spelling_of};
 use crate::base::time::Time;
 use crate::broker::Broker;
 use crate::broker::bus::interface::Subscribe;
@@ -280,6 +280,7 @@ fn check_task_group(
         return Err(Problem::needs_queue());
     }
     api::queue::check_group(group)?;
+    check_group_escapes(broker, group)?;
     // A task that keeps failing blocks its group, so a user gets only their own, and never that of a schedule.
     if grant.is_by_rights() && grant.identity().is_none_or(|identity| !is_spelling_of(group, identity.user())) {
         let own = grant.identity().map(|identity| format!(" to \"{}\"", escape(identity.user()))).unwrap_or_default();
@@ -291,7 +292,6 @@ fn check_task_group(
             ),
         ));
     }
-    check_escapes(broker, group)?;
     if broker.schedules().owns_group(broker.catalogue().name_of(id), group) {
         require_manager(grant, "The group of a schedule")?;
     }
@@ -314,9 +314,17 @@ pub(super) fn needs_upgrade() -> Problem {
     Problem::unavailable(detail, RETRY_AFTER)
 }
 
-/// Checks that every node can read a name or group.
-pub(super) fn check_escapes(broker: &Broker, text: &str) -> Result<(), Problem> {
-    if broker.members().can_read(text) { Ok(()) } else { Err(needs_upgrade()) }
+/// Refuses a valid name with an escape, unless `WRS_ESCAPES` is on and every node can read it.
+pub(super) fn check_escapes(broker: &Broker, name: &str) -> Result<(), Problem> {
+    if has_escape(name) { Ok(broker.check_escapes()?) } else { Ok(()) }
+}
+
+/// The same for a group, which has another error code.
+pub(super) fn check_group_escapes(broker: &Broker, group: &str) -> Result<(), Problem> {
+    check_escapes(broker, group).map_err(|problem| match problem.code {
+        Some(ErrorCode::BadName) => problem.coded(ErrorCode::Malformed),
+        _ => problem,
+    })
 }
 
 /// A change that cannot be stored is not made.

@@ -18,8 +18,8 @@ use super::presence::List;
 use super::queue::Role;
 use super::refusal_state::Caller;
 use super::request::{
-    HttpRequest, authorize, channel, deferred_cost, is_queue, message_too_large, not_serving, refuse_queue,
-    require_api_token, verify_api_token,
+    HttpRequest, authorize, channel, check_escapes, deferred_cost, is_queue, message_too_large, not_serving,
+    refuse_queue, require_api_token, verify_api_token,
 };
 use super::sse::Format;
 use super::{Adapters, parked, streaming};
@@ -29,12 +29,12 @@ use crate::api::inspection::{ChannelFilter, wants_permissions};
 use crate::api::problem::Problem;
 use crate::api::queue::QueueCall;
 use crate::api::route::{ChannelCall, Route};
-use crate::api::routes::{Checks, Needs};
+use crate::api::routes::{Checks, Needs, split_channel};
 use crate::api::{Cors, Response, StreamOptions, StreamTiming, Warnings};
 use crate::auth::admission::{Credentials, client_address};
 use crate::auth::grant::{Denied, Intent};
 use crate::base::id::{ChannelId, ConnId};
-use crate::base::name::ChannelRef;
+use crate::base::name::{ChannelName, ChannelRef, has_escape};
 use crate::broker::Broker;
 use crate::broker::bus::interface::{Key, Tag};
 use crate::client_memory::Trust;
@@ -381,6 +381,13 @@ impl Adapters {
         let (route, checks) = self.routes.resolve(io.broker.catalogue(), api::effective_method(head), &head.target)?;
         if let (Route::Options(allow), false) = (&route, checks.meters_body) {
             return Ok(Some(api::options(*allow, head, io.transport.cors(conn))));
+        }
+        // Management with the API token finds a channel without authorizing its name.
+        if has_escape(head.target.path())
+            && let Some((name, _)) = split_channel(head.target.path())
+            && ChannelName::parse(name).is_ok()
+        {
+            check_escapes(io.broker, name)?;
         }
         if config.auth.is_none() && !config.is_auth_declined && route.is_management() {
             check_page(io, head, &route)?;

@@ -120,6 +120,11 @@ const SERVICE: &[Variable] = &[
         "Length of each half of a channel id in hex digits, 1 to 16. Must be the same on all nodes, and match stored channels.",
         |d, t| put(&mut d.config.id_length, v::length(t, 1, 16)),
     ),
+    switch(
+        "WRS_ESCAPES",
+        "Allow escapes such as !3A in names and groups. First pass all ids in them through segment().",
+        |d, t| put(&mut d.config.escapes, v::switch(t)),
+    ),
     value(
         "WRS_README_PATH",
         "PATH",

@@ -34,6 +34,8 @@ pub(crate) struct Config {
     pub(crate) token_length: usize,
     /// `WRS_ID_LENGTH`. The hexadecimal digits in each of the two groups of a channel id.
     pub(crate) id_length: usize,
+    /// `WRS_ESCAPES`.
+    pub(crate) escapes: bool,
     /// `WRS_AUTH`. `None` protects nothing.
     pub(crate) auth: Option<Auth>,
     /// Whether `WRS_AUTH` is explicitly false, which opens the node to other machines and to other sites' pages.
@@ -207,6 +209,7 @@ impl Default for Config {
             domain: "127.0.0.1".to_owned(),
             token_length: 16,
             id_length: 4,
+            escapes: false,
             auth: None,
             is_auth_declined: false,
             api_token: None,

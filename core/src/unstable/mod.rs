@@ -22,7 +22,7 @@ export! {
     id = base::id { ChannelId, ClientId, NodeId, NodeSession }
     members = model::members { Member, Members, NodeChange }
     metrics = telemetry::metrics { Counter, Gauge }
-    name = base::name { escape, invalid_character }
+    name = base::name { explain_invalid, invalid_rest }
     owner = broker::router::owner { owner_shard }
     pattern = model::pattern { Pattern, To, envelope, words }
     pusher = protocol::pusher::codec { sign }

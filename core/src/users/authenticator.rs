@@ -27,6 +27,8 @@ pub(crate) struct Current<'a> {
     pub(crate) engine: &'a EngineRevocations,
     /// Whether the catalogue may lack shared feeds, because the node has just started.
     pub(crate) lacks_definitions: bool,
+    /// `WRS_ESCAPES`.
+    pub(crate) allows_escapes: bool,
 }
 
 impl Current<'_> {

@@ -14,7 +14,7 @@ use crate::auth::identity::{Identity, Rights};
 use crate::auth::pattern_set::PatternSet;
 use crate::auth::tokens::Permissions;
 use crate::base::id::ChannelId;
-use crate::base::name::WILDCARD;
+use crate::base::name::{WILDCARD, has_escape};
 use crate::model::name::{ChannelName, ChannelRef};
 
 /// The result of a successful authorization.
@@ -101,6 +101,10 @@ pub(crate) fn authorize(
             None => return by_channel_token(current, principal, *id, intent).map(Access::Granted),
         },
     };
+    // The channel may exist, because another node allows escapes, or this one did.
+    if !current.allows_escapes && has_escape(name.as_str()) {
+        return Err(Denied::EscapesDisabled);
+    }
     let identity = principal.identity();
     if let Some(identity) = identity {
         current.check(identity).map_err(Denied::Token)?;

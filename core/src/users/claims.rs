@@ -10,6 +10,7 @@ use crate::auth::channel_pattern::{ChannelPattern, ClaimPath};
 use crate::auth::identity::TokenError::{self, Invalid};
 use crate::auth::identity::{Identity, Rights, Validity};
 use crate::auth::pattern_set::PatternSet;
+use crate::base::name::invalid_rest;
 use crate::settings::JwtSettings;
 
 const USER_BYTES_MAX: usize = 255;
@@ -132,10 +133,20 @@ impl ClaimsReader {
 fn patterns(claim: Option<&Value>) -> Result<PatternSet, TokenError> {
     const MALFORMED: TokenError =
         Invalid("The token's claims \"wrs.receive\" and \"wrs.send\" must be arrays of patterns such as \"room:*\".");
+    const UNESCAPED: TokenError = Invalid(
+        "A pattern in the token's claim \"wrs.receive\" or \"wrs.send\" has a character that is not allowed in a name. Build it \
+         with segment().",
+    );
+    let is_unescaped = |text: &Value| {
+        text.as_str().is_some_and(|text| text.split(['*', '{', '}']).any(|part| invalid_rest(part).is_some()))
+    };
     let parse = |text: &Value| ChannelPattern::parse(text.as_str()?).ok().filter(|pattern| !pattern.has_placeholder());
     match claim {
         None | Some(Value::Null) => Ok(PatternSet::default()),
-        Some(Value::Array(texts)) => texts.iter().map(parse).collect::<Option<_>>().ok_or(MALFORMED),
+        Some(Value::Array(texts)) => texts
+            .iter()
+            .map(|text| parse(text).ok_or_else(|| if is_unescaped(text) { UNESCAPED } else { MALFORMED }))
+            .collect(),
         Some(_) => Err(MALFORMED),
     }
 }

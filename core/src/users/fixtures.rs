@@ -87,6 +87,7 @@ pub(super) fn after(millis: u64, catalogue: &Catalogue) -> Current<'_> {
         catalogue,
         engine: &NO_ENGINE,
         lacks_definitions: false,
+        allows_escapes: true,
     }
 }
 

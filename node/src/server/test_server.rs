@@ -27,7 +27,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const READY_INTERVAL: Duration = Duration::from_millis(10);
 const READY_BYTES_MAX: usize = 1 << 10;
 /// The drain is short, because the clients have usually ended with the parent.
-const FIXED_FLAGS: [&str; 3] = ["--shards=1", "--auth-resources=manage", "--drain-timeout=1s"];
+const FIXED_FLAGS: [&str; 4] = ["--shards=1", "--escapes=true", "--auth-resources=manage", "--drain-timeout=1s"];
 
 /// What the other threads report. Each event occurs at most once.
 enum Progress {

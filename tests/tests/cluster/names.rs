@@ -79,7 +79,7 @@ fn names_and_revocations_are_replicated_and_recovered_from_disk() {
 #[ignore = "long: scripts/test-long"]
 fn escaped_names_and_groups_cross_nodes_and_are_recovered_from_disk() {
     scenario(|runtime| {
-        let (_dirs, mut cluster) = Dirs::cluster(runtime, "escapes", &SETTINGS);
+        let (_dirs, mut cluster) = Dirs::cluster(runtime, "escapes", &[&SETTINGS[..], &["WRS_ESCAPES=true"]].concat());
         let mut client = cluster.node(0).connect(&format!("/channels/room:jos!C3!A9/connect?auth={API_TOKEN}"), &[]);
         manage(cluster.node(1), "POST", "/channels/room:jos%21C3%21A9/messages", "hi");
         assert_eq!(client.text(), "hi");
@@ -112,6 +112,7 @@ fn escapes_are_refused_until_the_last_node_is_upgraded_needs_released() {
         for index in 0..3 {
             cluster.kill(index);
             cluster.run_as(index, *runtime);
+            cluster.set(index, "WRS_ESCAPES=true");
             cluster.start(index);
             cluster.ready();
             let put = || manage(cluster.node(0), "PUT", "/channels/room:a!3Ab", "");

@@ -2,7 +2,7 @@
 //
 // A turn is saved, claimed by one writer, and ended. Its writer saves the answer and then closes the stream. Anyone else closes the stream
 // first, which stops the writer, and then saves what the stream holds. A later request completes what a crash has left half done.
-import { warn } from '../../backend/http.js';
+import { channelPath, warn } from '../../backend/http.js';
 import { randomId } from '../../backend/random-id.js';
 import { segment } from '../../src/segments.js';
 import { CHANGE_NAME } from '../notification.js';
@@ -38,6 +38,7 @@ import { Writer } from './writer.js';
 // How long a response waits for wrs if it can do without it, and if it cannot.
 const OPTIONAL_MS_MAX = 2_000;
 const REQUIRED_MS_MAX = 10_000;
+const NAME_LENGTH_MAX = 200;
 
 /** @param {State | null} state @returns {state is Running} */
 const isRunning = (state) => Boolean(state?.turn);
@@ -89,6 +90,7 @@ export class Conversation {
 
   /** Saves a tab's message, and starts its turn. Returns a `Response` if the application refuses that. @param {Post} post @param {Request} request */
   async start(post, request) {
+    await this.#checkStreamName();
     const { state: checked, isChecked } = await this.#loadChecked(REQUIRED_MS_MAX);
     if (!isChecked) throw new Refusal('unavailable');
     const replacesTurn = isRunning(checked) && checked.stream === post.tab.abandoned && !isContinuation(post);
@@ -158,6 +160,20 @@ export class Conversation {
   #checkSize(state) {
     if (Buffer.byteLength(JSON.stringify(state)) > this.#settings.maxBytes) throw new Refusal('too-large');
     return state;
+  }
+
+  /** Throws if wrs would refuse the user's streams. Otherwise the prompt would be saved, and its answer lost. */
+  async #checkStreamName() {
+    const stream = this.#streamOf(randomId(16));
+    if (stream.length > NAME_LENGTH_MAX) throw new RangeError('The user is too long for the name of a stream.');
+    if (!stream.includes('!')) return;
+    // Only wrs knows whether its setting `escapes` is on. Other errors are left to the writer, as for any user.
+    const refusal = this.#settings.relay.request('GET', channelPath(stream)).then(
+      () => null,
+      (error) => (error.code === 'bad-name' ? error : null),
+    );
+    await this.#require(`check the name ${stream}`, refusal);
+    if (await refusal) throw await refusal;
   }
 
   /** @param {string} turnId */

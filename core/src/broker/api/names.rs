@@ -9,6 +9,7 @@ use crate::base::id::{ChannelId, ConnId};
 use crate::broker::Broker;
 use crate::broker::access::quotas;
 use crate::broker::bus::interface::{AdapterId, Key, Tag};
+use crate::broker::bus::outcomes::CreateError;
 use crate::broker::channels::open;
 use crate::broker::clients::bridge::exports;
 use crate::broker::clients::publishes::{Publisher, Target};
@@ -16,17 +17,22 @@ use crate::broker::router::{BatchOptions, NewMessage};
 use crate::codec::message::Kind;
 use crate::codec::meta::MetaRef;
 use crate::context::Cx;
-use crate::model::name::ChannelName;
+use crate::model::name::{ChannelName, has_escape};
 use crate::model::refusal::PublishError;
 use crate::users::Principal;
 
 impl Broker {
+    /// Checks that a name, a group or a setting may have an escape.
+    pub(crate) fn check_escapes(&self) -> Result<(), CreateError> {
+        self.shared.common.check_escapes(self.members())
+    }
+
     /// After `Access::Create`: whether a publish succeeds without creating the channel, because it has no subscribers and
     /// no history. Then call [`Broker::publish_absent`].
     pub(crate) fn can_publish_without_channel(&self, name: &ChannelName) -> bool {
-        // The name would reach the wildcards of a node that cannot read it. Its creation is refused instead.
+        // A refused escape must not reach wildcards either. The creation of its channel reports the error.
         open::can_publish_without_channel(self.catalogue(), &self.settings.namespaces, name)
-            && self.members().can_read(name.as_str())
+            && (!has_escape(name.as_str()) || self.check_escapes().is_ok())
     }
 
     /// Whether messages for a name go to the bridge or to a wildcard.

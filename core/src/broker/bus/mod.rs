@@ -25,6 +25,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
+use self::outcomes::CreateError;
 use super::history::event::StoreEvent;
 use super::history::page::StoredBatch;
 use super::router::authority::Authority;
@@ -39,6 +40,7 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::base::timers::Timers;
+use crate::base::versions::ESCAPES_SINCE;
 use crate::codec::encoding::{Encoding, HistoryPosition};
 use crate::codec::frame;
 use crate::codec::frame::OpCode;
@@ -207,6 +209,8 @@ pub(super) struct Common {
     pub(super) engine_revocations: EngineRevocations,
     /// See [`Current::lacks_definitions`].
     pub(super) lacks_definitions: bool,
+    /// `WRS_ESCAPES`.
+    pub(super) allows_escapes: bool,
     /// Until this time, a timeout in opening a channel means that the engine is overloaded, and not that it is unavailable.
     pub(super) engine_works_until: Time,
     pub(super) leases: Leases,
@@ -222,6 +226,15 @@ pub(super) struct Common {
 impl Common {
     pub(super) fn new(allows_ephemeral: bool) -> Self {
         Common { allows_ephemeral, ..Common::default() }
+    }
+
+    /// The rule for everything that has an escape. It needs the setting, because an application that does not escape its ids would
+    /// give the messages of `sam!2024` to `sam 24`. And every member must be able to read it.
+    pub(super) fn check_escapes(&self, members: &Members) -> Result<(), CreateError> {
+        if !self.allows_escapes {
+            return Err(CreateError::EscapesDisabled);
+        }
+        if members.all_support(ESCAPES_SINCE) { Ok(()) } else { Err(CreateError::TooNew) }
     }
 
     pub(super) fn allow_ephemeral(&mut self) {
@@ -285,6 +298,7 @@ impl<'a> Bus<'a> {
             catalogue: self.catalogue,
             engine: &self.common.engine_revocations,
             lacks_definitions: self.common.lacks_definitions,
+            allows_escapes: self.common.allows_escapes,
         }
     }
 
@@ -471,6 +485,11 @@ impl<'a> Bus<'a> {
     /// Whether every member supports a protocol version.
     pub(super) fn all_support(&self, version: u8) -> bool {
         self.members().all_support(version)
+    }
+
+    /// See [`Common::check_escapes`].
+    pub(super) fn check_escapes(&self) -> Result<(), CreateError> {
+        self.common.check_escapes(self.members())
     }
 
     /// Whether a channel must become durable before its next receipt.

@@ -55,6 +55,8 @@ pub(crate) enum CreateError {
     NoFreeId,
     /// A member or another relay runs an older version.
     TooNew,
+    /// The channel has an escape, and `WRS_ESCAPES` is off.
+    EscapesDisabled,
     /// The channel is durable, and a member has no data directory.
     NeedsDataDir,
     /// The cluster has not confirmed the creation in time. The channel may still be created.

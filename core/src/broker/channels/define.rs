@@ -128,6 +128,9 @@ impl NewChannel {
         tag: Tag,
         in_store: Option<Existence>,
     ) -> Result<Progress, DefineError> {
+        if self.channel.has_escape() {
+            bus.check_escapes().map_err(DefineError::NotCreated)?;
+        }
         let catalogue = bus.catalogue;
         let placement = store::choose_store(
             catalogue,
@@ -141,7 +144,7 @@ impl NewChannel {
             return Err(DefineError::NotCreated(CreateError::NeedsDataDir));
         }
         if matches!(placement, Placement::Definition { .. }) && self.channel.has_escape() {
-            store::check_escapes(bus).map_err(DefineError::NotCreated)?;
+            store::check_relays_read_escapes(bus).map_err(DefineError::NotCreated)?;
         }
         let Some(name) = &self.channel.name else { return self.propose(bus, parts, tag, placement) };
         match (placement, catalogue.find(name.as_str()), in_store) {

@@ -216,6 +216,11 @@ impl Openings {
 
     /// Call [`Openings::advance`] after this and the following methods.
     pub(in crate::broker) fn add(&mut self, bus: &Bus, tag: Tag, name: &ChannelName, opener: Opener) {
+        if has_escape(name.as_str())
+            && let Err(error) = bus.check_escapes()
+        {
+            return self.results.push_back((tag, Err(error)));
+        }
         let deadline = bus.now + if opener.is_patient { PATIENT_WAIT_MAX } else { WAIT_MAX };
         let waiter = Waiter { tag, opener };
         if let Some(pending) = self.pending.get_mut(name) {
@@ -384,7 +389,7 @@ impl Openings {
             _ if self.follow_catalogue(bus, &name) => {}
             InStore::Unknown if store::decides_existence(namespaces, &name) => {
                 if has_escape(name.as_str())
-                    && let Err(error) = store::check_escapes(bus)
+                    && let Err(error) = store::check_relays_read_escapes(bus)
                 {
                     return self.finish(&name, Err(error));
                 }
@@ -428,6 +433,12 @@ impl Openings {
         }
         if !store::is_available(bus, &channel) {
             return self.finish(&name, Err(CreateError::NeedsDataDir));
+        }
+        // The namespace's `deadLetters` may have one.
+        if channel.has_escape()
+            && let Err(error) = bus.check_escapes()
+        {
+            return self.finish(&name, Err(error));
         }
         let per_user = per_user_limit(namespaces, &name).filter(|_| is_creation);
         let per_creator = per_user.unwrap_or(u64::MAX);

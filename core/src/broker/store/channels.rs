@@ -81,10 +81,10 @@ pub(in crate::broker) fn open(
     bus.send_to_engine(Content::Open(Open { caller, name: name.clone(), limits, creates, account }));
 }
 
-/// Checks that the store may get a name with an escape. An older relay would fail to read the lists that contain it.
-pub(in crate::broker) fn check_escapes(bus: &Bus) -> Result<(), CreateError> {
+/// After `Bus::check_escapes`: checks that the store may get such a name. An older relay would fail to read the lists that contain it.
+pub(in crate::broker) fn check_relays_read_escapes(bus: &Bus) -> Result<(), CreateError> {
     let version = bus.leases().version().ok_or(CreateError::Store(StorageError::EngineUnavailable))?;
-    if version >= ESCAPES_SINCE.into() && bus.all_support(ESCAPES_SINCE) { Ok(()) } else { Err(CreateError::TooNew) }
+    if version >= ESCAPES_SINCE.into() { Ok(()) } else { Err(CreateError::TooNew) }
 }
 
 /// Whether all sources of a feed are shared. It cannot have both kinds.

@@ -185,6 +185,9 @@ impl Management {
         if channel.is_durable() && !io.broker.members().have_data_dirs(io.cx.config) {
             return Err(CreateError::NeedsDataDir.into());
         }
+        if channel.has_escape() {
+            io.broker.check_escapes()?;
+        }
         if !io.broker.members().all_support(channel.since()) {
             return Err(needs_upgrade());
         }

@@ -5,7 +5,7 @@ use crate::api::reason::Reason;
 use crate::model::channel::{Channel, ChannelText};
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::protocol::io::Io;
-use crate::protocol::request::{HttpRequest, require_api_token};
+use crate::protocol::request::{HttpRequest, check_escapes, require_api_token};
 
 /// Checks a `target` that a request gives to a queue. `current` is the queue if it exists.
 pub(super) fn check_target(
@@ -23,6 +23,7 @@ pub(super) fn check_target(
         Problem::forbidden("The field \"deadLetters\" requires the API token (WRS_AUTH_TOKEN), or a namespace.")
             .because(Reason::ApiToken)
     })?;
+    check_escapes(io.broker, target.as_str())?;
     let found = match ChannelRef::parse(target.as_str(), io.cx.config.id_length)? {
         ChannelRef::Id(id) => catalogue.channel(id).cloned(),
         ChannelRef::Name(target) if Some(&target) == name => None,

@@ -71,6 +71,7 @@ impl Session<'_, '_> {
             Since::Last(1) => true,
             _ => return Err(malformed("With a wildcard, \"since\" must be now or -1.")),
         };
+        check_escapes(self.io.broker, pattern.as_str())?;
         // A rule for all channels would leave the subscription without any message.
         RESOURCES.iter().try_for_each(|resource| self.check(&operation.channel, &Method::GET, resource))?;
         let backend_rights = match self.io.broker.authorize_wildcard(&self.client.principal, &pattern) {
@@ -94,7 +95,6 @@ impl Session<'_, '_> {
             return Err(Problem::too_many(detail, RETRY_AFTER).coded(ErrorCode::TooManySubscriptions));
         }
         self.check_subscription_limit()?;
-        check_escapes(self.io.broker, pattern.as_str())?;
         let snapshot = has_snapshots.then_some(settings.snapshot_max);
         let subscribed = self.io.broker.subscribe_wildcard(&mut self.io.cx, ID, &pattern, snapshot);
         let key = subscribed.map_err(|refusal| self.refusal(refusal))?;

@@ -22,7 +22,7 @@ use crate::protocol::adapter::NodeEvent;
 use crate::protocol::first_use;
 use crate::protocol::io::Io;
 use crate::protocol::parked::ParkedRequests;
-use crate::protocol::request::{HttpRequest, authenticate, is_queue, require_api_token};
+use crate::protocol::request::{HttpRequest, authenticate, check_group_escapes, is_queue, require_api_token};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
 use crate::users::schedules::Schedules;
@@ -213,6 +213,7 @@ impl Requests {
         };
         let mut warnings = Warnings::default();
         let wanted = action.read(request.query(), request.body, &mut warnings)?;
+        wanted.group().map_or(Ok(()), |group| check_group_escapes(io.broker, group))?;
         if matches!(&wanted, QueueRequest::Lease { acks: Some(acks), .. } if !acks.is_empty()) {
             check_ack_rule(io, request, &principal, &channel)?;
         }

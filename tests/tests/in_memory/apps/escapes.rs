@@ -1,4 +1,4 @@
-//! Escapes in names and groups: every id has its own channel, and nothing with an escape reaches an older node or relay.
+//! Escapes in names and groups: every id has its own channel, and an escape needs the setting and reaches no older node or relay.
 
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use super::auth::{assert_has, attempt};
 use super::relays::{Kind, Relays, on_each_engine};
 
 const SECOND: Duration = Duration::from_secs(1);
+const ESCAPES: &str = "WRS_ESCAPES=true";
 
 fn namespaces() -> Value {
     let allow = |channels: &str| json!({"channels": channels, "may": ["receive", "send"]});
@@ -24,7 +25,7 @@ fn namespaces() -> Value {
 }
 
 fn start() -> App {
-    App::start(&namespaces(), &["WRS_DATA_DIR=data", "WRS_MAX_CREATE_RATE=0"])
+    App::start(&namespaces(), &["WRS_DATA_DIR=data", "WRS_MAX_CREATE_RATE=0", ESCAPES])
 }
 
 fn read(app: &mut App, name: &str, token: &str) -> String {
@@ -60,14 +61,16 @@ fn a_refusal_shows_the_escaped_spelling() {
         ("acme!3Aada", "user:acme!3Aada", ["403 may-not-receive", "\"acme!213Aada\""]),
         ("acme:ada", "user:bob", ["403 may-not-receive", "Check the token's claim"]),
         ("acme:ada", "user:acme!3aada", ["400 bad-name", "capital digits"]),
-        ("ada", "user:!61da", ["400 bad-name", "any other byte"]),
-        ("josé", "user:jos%C3%A9", ["400 bad-name", "!C3!A9"]),
+        ("ada", "user:!61da", ["400 bad-name", "only for bytes that are not allowed"]),
+        ("josé", "user:jos%C3%A9", ["400 bad-name", "jos!C3!A9"]),
     ] {
         let token = app.jwt(user, &json!({}));
         assert_has(&read(&mut app, name, &token), &expected);
     }
     let task = r#"{"messages":[{"channels":["jobs:a"],"data":"x","group":"o'brien"}]}"#;
-    assert_has(&call(&mut app, "POST", "/messages", API_TOKEN, task), &["400", "!27"]);
+    assert_has(&call(&mut app, "POST", "/messages", API_TOKEN, task), &["400", "o!27brien"]);
+    let token = app.jwt("josé", &json!({"wrs": {"receive": ["user:josé"]}}));
+    assert_has(&read(&mut app, "user:ada", &token), &["401", "segment()"]);
 }
 
 #[test]
@@ -112,37 +115,77 @@ fn a_user_gets_only_the_group_of_their_own_id() {
     assert_eq!(app.manage("GET", "/channels/jobs:a/tasks?group=a!3Ab", "").as_array().unwrap().len(), 1);
 }
 
-#[test]
-fn beside_an_older_node_only_what_has_an_escape_is_refused() {
-    let settings = settings_with(&namespaces(), &["WRS_DATA_DIR=data"]);
-    let settings: Vec<_> = settings.iter().map(String::as_str).collect();
-    let mut app = App { node: Node::start_with(&settings, |config| config.protocol = PROTOCOL_MIN) };
+/// Uses an id with and without an escape in every place that takes one. The refusals must have this status and text.
+fn assert_only_escapes_are_refused(app: &mut App, status: &str, reason: &str) {
     for (id, is_refused) in [("a!3Ab", true), ("ab", false)] {
         for (method, target, text) in [
             ("PUT", "/channels/other:ID", r#"{"pattern":"pub-sub"}"#),
             ("POST", "/channels/user:ID/messages", "x"),
             ("POST", "/channels/device:ID:1/messages", "x"),
             ("POST", "/channels/jobs:a/messages?group=ID", "x"),
+            ("GET", "/channels/jobs:a/tasks?group=ID", ""),
+            ("POST", "/channels/jobs:a/tasks/all/cancel", r#"{"state":"ready","group":"ID"}"#),
             ("PUT", "/channels/jobs:b", r#"{"queue":{"deadLetters":"user:ID"}}"#),
+            ("PATCH", "/channels/jobs:a", r#"{"queue":{"deadLetters":"user:ID"}}"#),
             ("PUT", "/channels/feed:a", r#"{"pattern":"pub-sub","history":true,"feed":{"channels":["user:ID"]}}"#),
             ("POST", "/rechecks", r#"{"channel":"user:ID"}"#),
         ] {
-            let result = call(&mut app, method, &target.replace("ID", id), API_TOKEN, &text.replace("ID", id));
-            let is_expected =
-                if is_refused { result.starts_with("503") && result.contains("!XX") } else { result.starts_with("20") };
+            let result = call(app, method, &target.replace("ID", id), API_TOKEN, &text.replace("ID", id));
+            let is_expected = if is_refused {
+                result.starts_with(status) && result.contains(reason)
+            } else {
+                result.starts_with("20")
+            };
             assert!(is_expected, "{method} {target} for {id}: {result}");
         }
         let mut socket = app.socket("/connect", API_TOKEN);
-        let frames =
-            json!(app.call(&mut socket, &json!({"op": "subscribe", "id": 1, "channel": format!("device:{id}:*")})));
-        assert_eq!(frames.to_string().contains("older version"), is_refused, "{frames}");
+        for (op, channel) in [("subscribe", "device:ID:*"), ("subscribe", "u:ID"), ("publish", "device:ID:2")] {
+            let mut frame = json!({"op": op, "id": 1, "channel": channel.replace("ID", id)});
+            if op == "publish" {
+                frame["data"] = json!("x");
+            }
+            let frames = json!(app.call(&mut socket, &frame));
+            assert_eq!(frames.to_string().contains(reason), is_refused, "{frame}: {frames}");
+        }
     }
 }
 
-fn start_relays(kind: Kind) -> Relays {
+#[test]
+fn beside_an_older_node_only_what_has_an_escape_is_refused() {
+    let settings = settings_with(&namespaces(), &["WRS_DATA_DIR=data", ESCAPES]);
+    let settings: Vec<_> = settings.iter().map(String::as_str).collect();
+    let mut app = App { node: Node::start_with(&settings, |config| config.protocol = PROTOCOL_MIN) };
+    assert_only_escapes_are_refused(&mut app, "503", "older version");
+}
+
+#[test]
+fn without_the_setting_only_what_has_an_escape_is_refused() {
+    let mut app = App::start(&namespaces(), &["WRS_DATA_DIR=data"]);
+    assert_only_escapes_are_refused(&mut app, "400", "escapes = true");
+    let token = app.jwt("sam 24", &json!({}));
+    assert_has(&read(&mut app, "user:sam!2024", &token), &["400 bad-name", "segment()"]);
+}
+
+#[test]
+fn a_relay_without_the_setting_does_not_reach_the_channel_of_another() {
+    let mut relays = start_relays(Kind::Single);
+    relays.add_relay_with(&shared_namespaces(), &[]);
+    relays.wait(10 * SECOND);
+    relays.manage(0, "POST", "/channels/user:a!3Ab/messages", "x");
+    for (method, path) in [("GET", "/messages"), ("DELETE", "")] {
+        let response = relays.request(2, method, &format!("/channels/user:a!3Ab{path}"), API_TOKEN, "", "");
+        assert_eq!(response.status, 400, "{method}");
+    }
+}
+
+fn shared_namespaces() -> Value {
     let user = json!({"pattern": "pub-sub", "shared": true, "history": true, "presence": true, "wildcards": true,
         "allow": {"channels": "user:{sub}", "may": ["receive", "send"]}});
-    let mut relays = Relays::start(kind, 2, &json!({"user": user}), &[]);
+    json!({"user": user})
+}
+
+fn start_relays(kind: Kind) -> Relays {
+    let mut relays = Relays::start(kind, 2, &shared_namespaces(), &[ESCAPES]);
     relays.wait(10 * SECOND);
     relays
 }
@@ -200,6 +243,7 @@ fn these_tests_notice_each_mutant() {
             }
             Mutation::AcceptsAnyEscape => a_refusal_shows_the_escaped_spelling,
             Mutation::AllowsUnescapedGroup => a_user_gets_only_the_group_of_their_own_id,
+            Mutation::AcceptsEscapesWithoutSetting => without_the_setting_only_what_has_an_escape_is_refused,
             Mutation::IgnoresOlderRelays => no_escape_reaches_the_engine_while_an_older_relay_has_a_lease,
             _ => beside_an_older_node_only_what_has_an_escape_is_refused,
         };
