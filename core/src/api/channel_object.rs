@@ -20,7 +20,7 @@ impl From<BadName> for Problem {
     fn from(error: BadName) -> Self {
         let problem = Problem::bad_request(error.to_string()).coded(ErrorCode::BadName);
         // The quoted segment may contain a secret, as in `room:1?token=…`.
-        if matches!(error, BadName::Character(_)) { problem } else { problem.public() }
+        if matches!(error, BadName::Character(_)) { problem.partly_public() } else { problem.public() }
     }
 }
 

@@ -47,6 +47,8 @@ pub struct Problem {
     pub(crate) reason: Reason,
     /// Whether the detail was built from fixed texts, so that it can be logged whatever the status.
     pub(crate) is_detail_fixed: bool,
+    /// See [`Problem::partly_public`].
+    pub(crate) is_first_sentence_fixed: bool,
 }
 
 impl Problem {
@@ -58,7 +60,15 @@ impl Problem {
     /// A problem without headers or a code, and with the most general reason for its status.
     pub(crate) fn new(status: StatusCode, detail: impl Into<Cow<'static, str>>) -> Self {
         let reason = Reason::of_status(status);
-        Problem { status, detail: detail.into(), fields: Vec::new(), code: None, reason, is_detail_fixed: false }
+        Problem {
+            status,
+            detail: detail.into(),
+            fields: Vec::new(),
+            code: None,
+            reason,
+            is_detail_fixed: false,
+            is_first_sentence_fixed: false,
+        }
     }
 
     /// Sets a more specific reason. The response does not change.
@@ -87,6 +97,12 @@ impl Problem {
     #[must_use]
     pub(crate) fn public(self) -> Self {
         Problem { is_detail_fixed: true, ..self }
+    }
+
+    /// Like [`Problem::public`], for only the first sentence of the detail.
+    #[must_use]
+    pub(crate) fn partly_public(self) -> Self {
+        Problem { is_first_sentence_fixed: true, ..self }
     }
 
     /// Adds a response header.

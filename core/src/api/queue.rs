@@ -208,7 +208,7 @@ pub(crate) fn replace_needs_group() -> Problem {
 
 pub(crate) fn check_group(group: &str) -> Result<(), Problem> {
     match explain_invalid(group) {
-        Some(why) => Err(malformed(format!("The group {why}"))),
+        Some(why) => Err(malformed(format!("The group {why}")).partly_public()),
         None if (1..=NAME_BYTES_MAX).contains(&group.len()) => Ok(()),
         None => {
             Err(malformed(format!("The group must have 1 to {NAME_BYTES_MAX} of the characters : {CHARACTERS}."))

@@ -96,7 +96,8 @@ pub fn invalid_rest(mut text: &str) -> Option<&str> {
     }
 }
 
-/// Explains the first character of a segment or group that is not allowed. The result is a sentence without its subject.
+/// Explains the first character of a segment or group that is not allowed. The result lacks its subject. Its first sentence quotes
+/// at most three characters, and the others may quote the text.
 pub fn explain_invalid(text: &str) -> Option<String> {
     let rest = invalid_rest(text)?;
     let is_escape = |start: &&str| start.starts_with('!') && start.bytes().skip(1).all(|byte| byte.is_ascii_hexdigit());

@@ -96,6 +96,9 @@ fn safe_detail(problem: &Problem) -> Cow<'static, str> {
     match (&problem.detail, problem.status.as_u16()) {
         (Cow::Borrowed(text), _) => Cow::Borrowed(text),
         (Cow::Owned(text), _) if problem.is_detail_fixed => Cow::Owned(text.clone()),
+        (Cow::Owned(text), _) if problem.is_first_sentence_fixed => {
+            Cow::Owned(text.split_inclusive(". ").next().unwrap_or_default().trim_end().to_owned())
+        }
         (Cow::Owned(text), 401 | 403 | 409 | 413 | 414 | 429 | 431 | 503 | 504) => Cow::Owned(cut(text).to_owned()),
         _ if problem.code == Some(ErrorCode::BadName) => Cow::Borrowed("The channel name is invalid."),
         _ => Cow::Borrowed(problem.status.canonical_reason().unwrap_or_default()),

@@ -124,7 +124,7 @@ fn a_client_can_send_back_what_it_has_read() {
 #[test]
 fn a_refused_name_or_group_is_listed_with_its_cause() {
     let mut app = super::queues::start(&[]);
-    for (target, cause) in [("room:a!b/messages", "channel name"), ("jobs:a/messages?group=a!b", "group must")] {
+    for (target, cause) in [("room:a!b/messages", "name contains"), ("jobs:a/messages?group=a!b", "group contains")] {
         refusal(&mut app, &format!("POST /channels/{target}"), "", "x");
         let listed = app.manage("GET", "/refusals", "").to_string();
         assert!(listed.contains(cause) && !listed.contains("a!b"), "{listed}");
