@@ -68,10 +68,10 @@ pub(crate) fn parse(text: &str) -> Result<Duration, DurationError> {
     duration.and_then(|duration| duration.try_into().ok()).ok_or(DurationError::Invalid)
 }
 
-/// Like [`parse`], in milliseconds. It rounds up, so that only zero becomes zero.
+/// Like `parse`, in milliseconds. It rounds up, so that only zero becomes zero.
 ///
 /// # Errors
-/// As for [`parse`].
+/// As for `parse`.
 pub fn millis(text: &str) -> Result<u64, DurationError> {
     let duration = parse(text)?;
     let whole = duration.as_secs().checked_mul(1_000);
@@ -82,7 +82,7 @@ pub fn millis(text: &str) -> Result<u64, DurationError> {
 /// For a short wait, and for what the original service defines: a bare number is in milliseconds.
 ///
 /// # Errors
-/// As for [`parse`].
+/// As for `parse`.
 pub fn wait_millis(text: &str) -> Result<u64, DurationError> {
     text::whole(text).map_or_else(|| millis(text), Ok)
 }

@@ -84,7 +84,7 @@ pub(crate) fn is_spelling_of(text: &str, id: &str) -> bool {
     text == id && !has_escape(text)
 }
 
-/// A name or group from its first character that is not allowed. That can be the `!` of an escape which [`escape`] would not write.
+/// A name or group from its first character that is not allowed. That can be the `!` of an escape which `escape` would not write.
 pub fn invalid_rest(mut text: &str) -> Option<&str> {
     loop {
         text = text.get(text.bytes().position(|byte| !is_plain(byte) && char::from(byte) != SEPARATOR)?..)?;

@@ -24,7 +24,7 @@ pub struct Head<F = HeaderMap> {
     pub size: usize,
     /// Whether the client wants to keep the connection open.
     pub keep_alive: bool,
-    /// Whether the client waits for [`CONTINUE`](super::CONTINUE) before it sends the body.
+    /// Whether the client waits for `CONTINUE` before it sends the body.
     pub expect_continue: bool,
     /// How the length of the body is determined.
     pub body: BodyKind,

@@ -79,7 +79,7 @@ pub enum HttpFault {
     Target,
     /// A segment of the path is `.` or `..`, or contains an encoded slash.
     Segment,
-    /// The query has more than [`QUERY_PARAMETERS_MAX`] parameters.
+    /// The query has more than `QUERY_PARAMETERS_MAX` parameters.
     TooManyParameters,
     /// The major version is not 1. This includes the connection preface of HTTP/2.
     Version,
@@ -87,7 +87,7 @@ pub enum HttpFault {
     BareLineFeed,
     /// A header is malformed, for example by a space before the colon, a folded line or a control byte.
     Header,
-    /// More than [`HEADERS_MAX`] header fields.
+    /// More than `HEADERS_MAX` header fields.
     TooManyHeaders,
     /// The request line alone is longer than [`Limits::header_bytes_max`].
     RequestLineTooLong,
@@ -109,9 +109,9 @@ pub enum HttpFault {
     Chunk,
     /// The body is longer than [`Limits::body_bytes_max`].
     BodyTooLong,
-    /// More than [`CHUNK_EXTENSION_BYTES_MAX`] bytes of chunk extensions.
+    /// More than `CHUNK_EXTENSION_BYTES_MAX` bytes of chunk extensions.
     ExtensionsTooLong,
-    /// More than [`TRAILER_BYTES_MAX`] bytes of trailer fields.
+    /// More than `TRAILER_BYTES_MAX` bytes of trailer fields.
     TrailersTooLong,
 }
 

@@ -82,7 +82,7 @@ events! {
     Debug "channel-deleted" ChannelDeleted { channel: ChannelId, timed_out: bool }
     /// All channels were deleted.
     Info "all-channels-deleted" AllChannelsDeleted { channels: u64 }
-    /// A limit has rejected `times` clients or requests since the last such event. [`LimitLog`](super::LimitLog) creates it.
+    /// A limit has rejected `times` clients or requests since the last such event. `LimitLog` creates it.
     Warn "limit-reached" LimitReached { limit: Limit, times: u64 }
     /// A request was not valid HTTP. `why` never quotes it.
     Debug "http-fault" HttpFault { from: IpAddr, status: u16, why: &'static str }
