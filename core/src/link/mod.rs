@@ -468,7 +468,7 @@ impl PeerLinks {
 
     /// Queues a reliable message, which is delivered once and in order while both node sessions last. Returns false and
     /// queues nothing if the session has ended, the message is too long or cannot be encoded, or
-    /// [`NODES_MAX`] is reached.
+    /// `NODES_MAX` is reached.
     pub fn send_message(&mut self, now: Time, session: NodeSession, message: &LinkMessage) -> bool {
         if self.ended.contains(session) || (self.peers.len() >= NODES_MAX && !self.peers.contains_key(&session)) {
             return false;

@@ -517,7 +517,7 @@ impl LinkMessage {
     }
 
     /// Appends the message without its payload, which is returned for the caller to write next. Appends nothing and
-    /// returns `None` if a list exceeds [`LINK_LIST_MAX`](super::LINK_LIST_MAX).
+    /// returns `None` if a list exceeds `LINK_LIST_MAX`.
     pub fn encode(&self, now: Time, out: &mut BytesMut) -> Option<Payload<'_>> {
         if !self.fits() {
             return None;

@@ -19,11 +19,11 @@ use super::Ready;
 
 /// The events of one wait.
 #[derive(Default)]
-pub struct Events(polling::Events);
+pub(crate) struct Events(polling::Events);
 
 impl Events {
     /// The sockets that are ready.
-    pub fn iter(&self) -> impl Iterator<Item = Ready> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Ready> {
         self.0.iter().map(|event| Ready {
             key: event.key,
             readable: event.readable,
@@ -35,11 +35,11 @@ impl Events {
 
 /// A shard's poller. Clones share it.
 #[derive(Clone)]
-pub struct Poll(Arc<Poller>);
+pub(crate) struct Poll(Arc<Poller>);
 
 impl Poll {
     /// Creates a poller without sockets. Fails if the system does not support level-triggered polling.
-    pub fn new() -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         let poller = Poller::new()?;
         if !poller.supports_level() {
             return Err(io::Error::new(
@@ -58,7 +58,7 @@ impl Poll {
     }
 
     /// Waits for an event or a wakeup, but no longer than `until`. If that is `None`, it does not block.
-    pub fn wait(&self, events: &mut Events, until: Option<Time>) -> io::Result<()> {
+    pub(crate) fn wait(&self, events: &mut Events, until: Option<Time>) -> io::Result<()> {
         events.0.clear();
         let timeout =
             (until != Some(Time::MAX)).then(|| until.map_or(Duration::ZERO, |until| until.since(clock::now())));
@@ -78,7 +78,7 @@ impl ShardWaker for Poll {
 }
 
 /// A socket and its registration with a poller.
-pub struct Watched {
+pub(crate) struct Watched {
     poll: Poll,
     socket: Socket,
     key: usize,

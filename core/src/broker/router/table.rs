@@ -289,9 +289,9 @@ pub(crate) type SlotIndex = usize;
 pub(crate) enum Entry {
     /// This shard's interest is acknowledged. Proceed with the subscription.
     Ready,
-    /// Announce the interest. [`SubscriptionTable::noted`] returns the client later.
+    /// Announce the interest. [`SubscriptionTable::on_interest_acknowledged`] returns the client later.
     Announce,
-    /// An announcement is in progress. [`SubscriptionTable::noted`] returns the client later.
+    /// An announcement is in progress. [`SubscriptionTable::on_interest_acknowledged`] returns the client later.
     Wait,
 }
 

@@ -170,7 +170,7 @@ impl<'a> Query<'a> {
         self.0.split('&').filter(is_kept).collect::<Vec<_>>().join("&")
     }
 
-    /// All parameters in the order sent, at most [`QUERY_PARAMETERS_MAX`].
+    /// All parameters in the order sent, at most `QUERY_PARAMETERS_MAX`.
     pub fn pairs(self) -> impl Iterator<Item = (Cow<'a, str>, Cow<'a, str>)> {
         self.raw_pairs().map(|(name, value)| (decode_parameter(name), decode_parameter(value)))
     }
