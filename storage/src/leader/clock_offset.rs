@@ -1,41 +1,164 @@
-//! Derives the offset between log time (the replicated clock in the log entries) and the time of day, from the clocks that shards report.
-//! The offset gives tasks the start and finish times that clients see.
+//! Derives the wall clock of the partition from the clocks that the nodes report, and puts it into the log as an offset from log time.
+//! Log time stands still during an outage, so the offset grows.
 //!
-//! Log time stands still during an outage, so the offset grows. A delayed report yields an offset that is too small. The greatest offset is
-//! therefore the most accurate, unless a clock was set back.
+//! One node's wrong clock must end no delay early. A clock that is ahead would do so at once. One that is behind would give new delays
+//! too early an end, which its correction would reveal. The nodes therefore vote:
+//!
+//! | Nodes that have reported | The clock |
+//! |---|---|
+//! | Three or more, or a cluster's only node | Their median |
+//! | Two that agree | The earlier one. New delays start at the later one. |
+//! | Two that disagree | The previous clock, limited to the range between them. It is *in doubt*. |
+//! | Fewer | The previous clock, which is in doubt |
+
+use std::collections::BTreeMap;
 
 use super::proposals::Proposals;
-use crate::machine::Command;
+use crate::machine::{ClockReading, Command};
 
-/// A report that is further behind than this shows that the clock was set back.
-const DELAY_MAX_MS: u64 = 2_000;
+/// A report that is further behind than this shows that the node's clock was set back.
+const DELAY_MAX_MS: i128 = 2_000;
+/// A report counts for one to two of these periods, so that a smaller step back is followed too.
+const PERIOD_MS: u64 = 5_000;
+/// Two clocks agree if they differ by at most this much.
+const AGREEMENT_MS: u64 = 1_000;
+/// How long a new leader holds back its entries until enough nodes have reported. They do so as soon as they know of it.
+const VOTE_MS: u64 = 250;
 
-#[derive(Default)]
+/// One node's clock minus the leader's monotonic clock. A report is late by its delay, so the greatest recent one is the most accurate.
+#[derive(Clone, Copy)]
+struct NodeClock {
+    current: i128,
+    previous: i128,
+    period_start: u64,
+}
+
+impl NodeClock {
+    fn difference(self) -> i128 {
+        self.current.max(self.previous)
+    }
+
+    fn with_report(old: Option<Self>, difference: i128, now: u64) -> Self {
+        let new = NodeClock { current: difference, previous: difference, period_start: now };
+        match old.filter(|old| old.difference() - difference <= DELAY_MAX_MS) {
+            Some(old) if now < old.period_start + PERIOD_MS => {
+                NodeClock { current: old.current.max(difference), ..old }
+            }
+            Some(old) => NodeClock { previous: old.current, ..new },
+            None => new,
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Setting {
+    ShownOffset(u64),
+    Clock(Option<ClockReading>),
+}
+
+/// Each `now` is the leader's monotonic clock in milliseconds.
 pub(super) struct ClockOffset {
-    /// The latest time that was reported since the last poll, in milliseconds since 1970.
-    reported: Option<u64>,
-    offset: u64,
-    /// Whether `offset` has yet to be proposed.
-    is_unproposed: bool,
+    /// The latest time that each node session has reported since the last poll, in milliseconds since 1970.
+    reports: BTreeMap<u64, u64>,
+    clocks: BTreeMap<u64, NodeClock>,
+    /// The number of nodes in the cluster, whether they are live or not.
+    node_count: usize,
+    /// The newest reading. The first is the machine's, in doubt.
+    reading: Option<ClockReading>,
+    /// Whether an input of the vote has changed.
+    needs_vote: bool,
+    /// The offset of the latest clock. Before format 7 the clock is only shown to clients, and needs no vote.
+    latest_offset: Option<u64>,
+    /// What this leader has queued last.
+    proposed: Option<Setting>,
+    /// Present until enough nodes have reported, or until this time.
+    vote_ends: Option<u64>,
 }
 
 impl ClockOffset {
-    pub(super) fn on_report(&mut self, millis: u64) {
-        self.reported = self.reported.max(Some(millis));
+    pub(super) fn new(now: u64, stored: Option<ClockReading>) -> Self {
+        ClockOffset {
+            reports: BTreeMap::new(),
+            clocks: BTreeMap::new(),
+            node_count: 1,
+            reading: stored.map(|stored| ClockReading { error_ms: None, ..stored }),
+            needs_vote: false,
+            latest_offset: None,
+            proposed: None,
+            vote_ends: Some(now + VOTE_MS),
+        }
     }
 
-    /// Puts a new offset before the queued commands. It never causes a log entry by itself. `time` is the log time.
-    #[inline]
-    pub(super) fn poll(&mut self, time: u64, proposals: &mut Proposals) {
-        if let Some(offset) = self.reported.take().map(|millis| millis.saturating_sub(time))
-            && !(self.offset.saturating_sub(DELAY_MAX_MS)..=self.offset).contains(&offset)
-        {
-            self.offset = offset;
-            self.is_unproposed = true;
+    pub(super) fn on_report(&mut self, session: u64, millis: u64) {
+        let latest = self.reports.entry(session).or_default();
+        *latest = millis.max(*latest);
+        self.needs_vote = true;
+    }
+
+    pub(super) fn set_node_count(&mut self, node_count: usize) {
+        self.node_count = node_count;
+        self.needs_vote = true;
+    }
+
+    pub(super) fn forget(&mut self, session: u64) {
+        self.reports.remove(&session);
+        self.clocks.remove(&session);
+        self.needs_vote = true;
+    }
+
+    /// Log time has fallen behind the monotonic clock.
+    pub(super) fn on_stall(&mut self) {
+        self.needs_vote = true;
+    }
+
+    /// Returns until when a new leader waits for the reports of the nodes, if it still does.
+    pub(super) fn vote_ends(&self) -> Option<u64> {
+        self.vote_ends
+    }
+
+    fn vote(&mut self, now: u64, time: u64) {
+        for (session, millis) in std::mem::take(&mut self.reports) {
+            let (old, difference) = (self.clocks.get(&session).copied(), i128::from(millis) - i128::from(now));
+            self.clocks.insert(session, NodeClock::with_report(old, difference, now));
         }
-        if self.is_unproposed && proposals.queued().next().is_some() {
-            self.is_unproposed = false;
-            proposals.prepend(Command::SetClockOffset(self.offset));
+        let offset =
+            |clock: &NodeClock| u64::try_from(clock.difference() + i128::from(now) - i128::from(time)).unwrap_or(0);
+        let mut offsets: Vec<u64> = self.clocks.values().map(offset).collect();
+        offsets.sort_unstable();
+        self.latest_offset = offsets.last().copied();
+
+        let previous = self.reading.map(|reading| reading.offset);
+        let is_enough = offsets.len() >= self.node_count.clamp(1, 2);
+        let (offset, error_ms) = match *offsets {
+            _ if !is_enough => (previous, None),
+            [earlier, later] if later - earlier <= AGREEMENT_MS => (Some(earlier), Some(later - earlier)),
+            [earlier, later] => (Some(previous.unwrap_or(0).clamp(earlier, later)), None),
+            _ => (offsets.get((offsets.len() - 1) / 2).copied(), Some(0)),
+        };
+        self.reading = offset.map(|offset| ClockReading { offset, error_ms });
+        self.vote_ends.take_if(|_| is_enough);
+    }
+
+    /// Puts a new offset before the queued commands. It causes a log entry by itself only if `is_urgent`. `time` is the log time.
+    #[inline]
+    pub(super) fn poll(&mut self, now: u64, time: u64, has_format_7: bool, is_urgent: bool, proposals: &mut Proposals) {
+        if std::mem::take(&mut self.needs_vote) {
+            self.vote(now, time);
+        }
+        self.vote_ends.take_if(|end| *end <= now);
+        let wanted = if has_format_7 {
+            self.vote_ends.is_none().then_some(Setting::Clock(self.reading))
+        } else {
+            self.latest_offset.map(Setting::ShownOffset)
+        };
+        if let Some(setting) = wanted.filter(|_| wanted != self.proposed)
+            && (is_urgent || proposals.queued().next().is_some())
+        {
+            self.proposed = wanted;
+            proposals.set_clock(match setting {
+                Setting::Clock(reading) => Command::SetClock(reading),
+                Setting::ShownOffset(offset) => Command::SetClockOffset(offset),
+            });
         }
     }
 }
@@ -44,17 +167,51 @@ impl ClockOffset {
 mod tests {
     use super::*;
 
+    /// Returns the command that precedes a write after these reports, at the log time 100.
+    fn after_reports(clock: &mut ClockOffset, now: u64, reports: &[(u64, u64)], has_format_7: bool) -> Option<Command> {
+        let mut proposals = Proposals::default();
+        for (session, millis) in reports {
+            clock.on_report(*session, *millis);
+        }
+        clock.poll(now, 100, has_format_7, false, &mut proposals);
+        assert!(proposals.is_idle(), "a report alone costs no log entry");
+        proposals.push(Command::UseFormat5);
+        clock.poll(now, 100, has_format_7, false, &mut proposals);
+        proposals.queued().next().filter(|first| **first != Command::UseFormat5).cloned()
+    }
+
     #[test]
     fn a_delayed_report_changes_nothing_and_a_clock_can_be_set_back() {
-        let mut clock = ClockOffset::default();
+        let mut clock = ClockOffset::new(0, None);
         for (millis, expected) in [(9_100, Some(9_000)), (7_100, None), (9_101, Some(9_001)), (7_100, Some(7_000))] {
-            let mut proposals = Proposals::default();
-            clock.on_report(millis);
-            clock.poll(100, &mut proposals);
-            assert!(proposals.is_idle(), "a report alone costs no log entry");
-            proposals.push(Command::UseFormat5);
-            clock.poll(500, &mut proposals);
-            assert_eq!(proposals.queued().next(), Some(&expected.map_or(Command::UseFormat5, Command::SetClockOffset)));
+            assert_eq!(after_reports(&mut clock, 0, &[(1, millis)], false), expected.map(Command::SetClockOffset));
+        }
+    }
+
+    #[test]
+    fn a_small_step_back_is_followed_after_two_periods() {
+        let clock = NodeClock::with_report(None, 9_000, 0);
+        let clock = NodeClock::with_report(Some(clock), 8_000, PERIOD_MS);
+        assert_eq!(clock.difference(), 9_000);
+        assert_eq!(NodeClock::with_report(Some(clock), 8_000, 2 * PERIOD_MS).difference(), 8_000);
+    }
+
+    #[test]
+    fn one_wrong_clock_among_three_nodes_decides_nothing() {
+        let (stored, right, ahead, behind) = (50_000, 60_100, 9_000_100, 100);
+        for (reports, offset, error_ms) in [
+            (&[(1, right), (2, ahead), (3, right + 5)][..], 60_005, Some(0)),
+            (&[(1, behind), (2, right), (3, right + 5)], 60_000, Some(0)),
+            (&[(1, right), (2, right + 700)], 60_000, Some(700)),
+            (&[(1, right), (2, ahead)], 60_000, None),
+            (&[(1, behind), (2, right)], stored, None),
+            (&[(1, ahead)], stored, None),
+        ] {
+            let mut clock = ClockOffset::new(0, Some(ClockReading { offset: stored, error_ms: Some(0) }));
+            clock.set_node_count(3);
+            assert_eq!(after_reports(&mut clock, 0, &[], true), None, "the leader waits for the nodes");
+            let expected = Command::SetClock(Some(ClockReading { offset, error_ms }));
+            assert_eq!(after_reports(&mut clock, VOTE_MS, reports, true), Some(expected), "{reports:?}");
         }
     }
 }

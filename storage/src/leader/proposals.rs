@@ -70,11 +70,14 @@ pub(super) fn write_bytes(write: &Write) -> usize {
             frames(append) + further(&options.0) + protocol::encoded_len(&options.1)
         }
         Operation::AppendMixed(append, tasks) => frames(append) + protocol::encoded_len(tasks),
+        Operation::AppendTasks(append, tasks) => frames(append) + protocol::encoded_len(tasks),
+        Operation::OfferStoredRun(append, offer) => frames(append) + protocol::encoded_len(offer),
+        Operation::Schedule(change) => protocol::encoded_len(change),
         Operation::OfferRun(append, offer) => frames(append) + protocol::encoded_len(offer),
         Operation::Replace(append, replacement) => frames(append) + protocol::encoded_len(replacement),
-        Operation::NackWithFailure { error, failure, .. } | Operation::NackWithin { error, failure, .. } => {
-            protocol::encoded_len(&(error, failure))
-        }
+        Operation::NackWithFailure { error, failure, .. }
+        | Operation::NackWithin { error, failure, .. }
+        | Operation::NackUntil { error, failure, .. } => protocol::encoded_len(&(error, failure)),
         Operation::AckWithResult(_, result) => result.bytes(),
         Operation::NackWithError { error, .. } => error.len(),
         Operation::CancelGroup(_, group, _) | Operation::RetryGroup(group, _) => group.len(),
@@ -103,8 +106,10 @@ impl Proposals {
         self.queue.push_back(command);
     }
 
-    /// Puts a command before all that wait.
-    pub(super) fn prepend(&mut self, command: Command) {
+    /// Puts a command that sets the clock before all that wait, in place of an earlier one.
+    pub(super) fn set_clock(&mut self, command: Command) {
+        let is_clock = |first: &mut Command| matches!(first, Command::SetClock(_) | Command::SetClockOffset(_));
+        self.bytes -= self.queue.pop_front_if(is_clock).as_ref().map_or(0, bytes);
         self.bytes += bytes(&command);
         self.queue.push_front(command);
     }

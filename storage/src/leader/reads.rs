@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::machine::Selection;
-use crate::protocol::{ChannelKey, Cursor, ListPosition, ShardAddr, Wanted};
+use crate::protocol::{ChannelKey, Cursor, ListPosition, ScheduleQuery, ShardAddr, Wanted};
 
 /// The most reads that one shard may have waiting.
 const READS_MAX: usize = 1 << 18;
@@ -35,6 +35,7 @@ pub(super) enum Query {
     /// Describes these channels, and ignores `Read::channel`.
     Queues(Vec<ChannelKey>),
     LastRuns(Vec<(ChannelKey, String)>),
+    Schedules(ScheduleQuery),
     Unreported(Option<ChannelKey>),
     /// Describes these channels, and ignores `Read::channel`.
     Sizes(Vec<ChannelKey>),

@@ -13,7 +13,7 @@ use super::proposals::Proposals;
 use super::reads::{Query, Read, Reads};
 use super::sessions::Sessions;
 use super::takes::{Take, Takes};
-use crate::machine::{Command, Effect, Entry, Machine, Map, Selection, StoreError};
+use crate::machine::{Command, Effect, Entry, FORMAT_7, Machine, Map, Selection, StoreError};
 use crate::protocol::{Batch, ChannelKey, Request, Response, ShardAddr, TakeDetails, Write};
 
 /// The most reads of one shard that a poll serves.
@@ -46,7 +46,7 @@ impl Leader {
             bytes_max,
             sessions: Sessions::default(),
             log_time: LogTime::new(now, machine),
-            clock_offset: ClockOffset::default(),
+            clock_offset: ClockOffset::new(now, machine.clock()),
             admission: Admission::default(),
             proposals: Proposals::default(),
             reads: Reads::default(),
@@ -68,14 +68,21 @@ impl Leader {
         self.admission.hold_appends(holds_appends);
     }
 
-    /// Excludes `stall_ms`, during which the leader's thread was blocked, from the time that counts for leases, delays and retention.
+    /// Excludes `stall_ms`, during which the leader's thread was blocked, from the time that counts for leases, backoffs and retention.
     pub(crate) fn postpone(&mut self, stall_ms: u64) {
         self.log_time.postpone(stall_ms);
+        self.clock_offset.on_stall();
+    }
+
+    /// Sets the number of nodes in the cluster, whose clocks vote on the time.
+    pub(crate) fn set_node_count(&mut self, node_count: usize) {
+        self.clock_offset.set_node_count(node_count);
     }
 
     /// Forgets the shards of the node sessions that were live and no longer are. Their writes still go ahead.
     pub(crate) fn set_sessions(&mut self, live: &[u64]) {
         for session in self.sessions.replace(live) {
+            self.clock_offset.forget(session);
             self.reads.forget(session);
             self.takes.forget(session);
             self.followers.forget(session);
@@ -141,7 +148,10 @@ impl Leader {
                 self.on_take(Take { shard: from, ticket, channel, limit, lease_ms, acks, details }, waits)
             }
             Request::GetTaskOrRecord { ticket, channel, task } => read(ticket, channel, Query::TaskOrRecord(task)),
-            Request::ReportClock(millis) => self.clock_offset.on_report(millis),
+            Request::ReportClock(millis) => self.clock_offset.on_report(from.session, millis),
+            Request::Schedules { ticket, query } => read(ticket, ChannelKey(0), Query::Schedules(query)),
+            // The next poll sets the clock, which makes the switch.
+            Request::UseFormat7 => self.format = FORMAT_7,
             Request::LastRuns { ticket, schedules } => read(ticket, ChannelKey(0), Query::LastRuns(schedules)),
             Request::CancelTake { ticket, .. } => self.takes.cancel(from, ticket, &mut self.outbox),
             Request::Credit { bytes } => {
@@ -235,7 +245,11 @@ impl Leader {
         for command in self.proposals.new_commands().take_while(|_| machine.generation() > 1) {
             machine.renew_cursors(map, command)?;
         }
-        self.clock_offset.poll(time, &mut self.proposals);
+        self.format = self.format.max(machine.format());
+        let has_format_7 = self.format >= FORMAT_7;
+        // The first agreement on the time converts the stored delays.
+        let is_urgent = has_format_7 && (machine.has_alarms() || !machine.has_converted_delays());
+        self.clock_offset.poll(now, time, has_format_7, is_urgent, &mut self.proposals);
         if self.time_entry_deadline().is_some_and(|deadline| deadline <= now) {
             self.proposals.require_entries(1);
         }
@@ -285,6 +299,10 @@ impl Leader {
                 let runs = schedules.iter().map(|(channel, group)| machine.last_run(map, *channel, group, time));
                 Response::last_runs(ticket, runs.collect::<Result<_, _>>()?)
             }
+            Query::Schedules(query) => {
+                let (schedules, next) = machine.schedules(map, &query, time)?;
+                Response::Schedules { ticket, schedules, next }
+            }
             Query::Queues(channels) => {
                 let describe = |channel| {
                     let (end, stats) = machine.describe_queue(map, channel, time)?;
@@ -328,7 +346,15 @@ impl Leader {
 
     /// Returns the next entry for Raft. Its commands are offered again until [`Leader::on_proposed`] is called.
     pub(crate) fn proposal(&mut self, now: u64) -> Option<Bytes> {
+        if self.vote_ends().is_some() {
+            return None;
+        }
         self.proposals.offer(self.log_time.at(now), self.bytes_max)
+    }
+
+    /// Returns until when entries wait for the nodes to report their clocks. The delays of new tasks would otherwise be on log time.
+    fn vote_ends(&self) -> Option<u64> {
+        self.clock_offset.vote_ends().filter(|_| self.format >= FORMAT_7)
     }
 
     /// Notes that Raft has taken the last proposal. It must be applied, or the leadership must end.
@@ -361,7 +387,11 @@ impl Leader {
             || self.admission.has_turn(self.proposals.unapplied_bytes())
             || self.reads.confirmed_shards().any(|shard| self.outbox.has_room(shard));
         let next_lease = self.takes.next_timer().map(|time| self.log_time.on_clock(time));
-        if has_work { Some(0) } else { self.time_entry_deadline().into_iter().chain(next_lease).min() }
+        if has_work {
+            Some(0)
+        } else {
+            self.time_entry_deadline().into_iter().chain(next_lease).chain(self.vote_ends()).min()
+        }
     }
 
     /// Returns whether a queue has exceeded its limit. Requests are then dropped, so the leadership must end.

@@ -8,13 +8,13 @@ use super::header::{Content, Header};
 use super::history::MESSAGE_CHARGE;
 use super::idempotency::KEY_CHARGE;
 use super::map::Result;
-use super::queue::ScheduleRow;
+use super::queue::{ScheduleRow, TaskParts, stored_schedules};
 use super::sessions::Outcome;
 use super::update::Update;
 use super::{feeds, groups};
 use crate::protocol::{
-    Append, AppendOptions, Feeds, GroupRun, MixedTasks, Offered, Publisher, PublisherRecord, Quota, Refusal,
-    Replacement, ShardAddr, StrictKeys, TaskTerms, Verdict, Written,
+    Append, AppendOptions, Feeds, GroupRun, MixedTasks, NewTasks, Offered, Publisher, PublisherRecord, Quota, Refusal,
+    Replacement, ShardAddr, StrictKeys, Terms, Verdict, Wait, Written,
 };
 
 /// What a write needs to know beyond its channel.
@@ -27,16 +27,23 @@ pub(super) struct Origin<'a> {
     pub(super) effects: &'a mut Vec<Effect>,
 }
 
-/// The per-message options of an append: task groups, idempotency keys, delays and replacements.
+/// The per-message options of an append: idempotency keys, and the options of tasks.
 #[derive(Clone, Copy)]
 struct Parts<'a> {
-    runs: &'a [GroupRun],
     keys: &'a [u128],
     strict: Option<&'a StrictKeys>,
-    /// See [`Replacement::identity`].
-    identity: Option<u128>,
-    /// The delay and the identity of each task. If not empty, these override `identity` and the append's delay.
-    terms: &'a [TaskTerms],
+    tasks: TaskParts<'a>,
+}
+
+impl<'a> Parts<'a> {
+    fn new(append: &Append, options: &'a AppendOptions, strict: Option<&'a StrictKeys>) -> Self {
+        let common = Terms { wait: Wait::For(append.delay_ms), identity: None };
+        Parts {
+            keys: &options.keys,
+            strict,
+            tasks: TaskParts { groups: &options.groups, common, ..TaskParts::default() },
+        }
+    }
 }
 
 impl Header {
@@ -57,7 +64,7 @@ impl Header {
         origin: Origin,
     ) -> Result<Outcome> {
         let (before, Origin { shard, room, bytes_max, effects }) = (self.last(), origin);
-        let parts = Parts { runs: &options.groups, keys: &options.keys, strict, identity: None, terms: &[] };
+        let parts = Parts::new(&append, options, strict);
         let outcome =
             self.append_within(update, append, parts, options.quota, Origin { shard, room, bytes_max, effects })?;
         if let Some(Feeds { name, keys }) = &options.feeds {
@@ -74,27 +81,51 @@ impl Header {
         origin: Origin,
     ) -> Result<Outcome> {
         let MixedTasks { options, strict, terms } = tasks;
-        let parts =
-            Parts { runs: &options.groups, keys: &options.keys, strict: strict.as_ref(), identity: None, terms };
+        let terms: Vec<_> =
+            terms.iter().map(|task| Terms { wait: Wait::For(task.delay_ms), identity: task.identity }).collect();
+        let mut parts = Parts::new(&append, options, strict.as_ref());
+        parts.tasks.terms = &terms;
         self.append_within(update, append, parts, options.quota, origin)
     }
 
+    pub(super) fn append_tasks(
+        &mut self,
+        update: &mut Update,
+        append: Append,
+        tasks: &NewTasks,
+        origin: Origin,
+    ) -> Result<Outcome> {
+        let NewTasks { options, strict, terms, owner, forbidden_schedules, queue } = tasks;
+        for name in forbidden_schedules {
+            if stored_schedules::adds_to(update.map, name, queue)? {
+                return Ok(Err(Refusal::ScheduleName));
+            }
+        }
+        let mut parts = Parts::new(&append, options, strict.as_ref());
+        parts.tasks.owner = owner.as_deref();
+        match terms.split_first() {
+            Some((first, later)) if options.groups.len() <= 1 && later.iter().all(|task| task == first) => {
+                parts.tasks.common = *first;
+            }
+            _ => parts.tasks.terms = terms,
+        }
+        self.append_within(update, append, parts, options.quota, origin)
+    }
+
+    /// `is_run` says whether the task is the run of a schedule.
     pub(super) fn replace(
         &mut self,
         update: &mut Update,
         append: Append,
         replacement: &Replacement,
+        is_run: bool,
         origin: Origin,
     ) -> Result<Outcome> {
         let Replacement { options, strict, identity, offer } = replacement;
-        let parts = Parts {
-            runs: &options.groups,
-            keys: &options.keys,
-            strict: strict.as_ref(),
-            identity: Some(*identity),
-            terms: &[],
-        };
-        let (Some(offer), Some(group)) = (*offer, GroupRun::expand(parts.runs).next().flatten()) else {
+        let mut parts = Parts::new(&append, options, strict.as_ref());
+        parts.tasks.common.identity = Some(*identity);
+        parts.tasks.is_run = is_run;
+        let (Some(offer), Some(group)) = (*offer, GroupRun::expand(&options.groups).next().flatten()) else {
             return self.append_within(update, append, parts, options.quota, origin);
         };
         self.content.initialize(append.settings);
@@ -157,7 +188,7 @@ impl Header {
     }
 
     fn append(&mut self, update: &mut Update, append: Append, parts: Parts, origin: Origin) -> Result<Outcome> {
-        let Parts { runs, keys, strict, identity, terms } = parts;
+        let Parts { keys, strict, tasks } = parts;
         let numbered = strict.and_then(|strict| strict.numbered.as_ref());
         let record = numbered
             .map(|keys| update.publishers.find(update.map, update.channel, update.now.time, keys))
@@ -187,9 +218,7 @@ impl Header {
             Content::History(_) => {
                 check_room(append.messages.iter().map(|message| MESSAGE_CHARGE + message.frame.0.len() as u64).sum())
             }
-            Content::Queue(queue) => {
-                queue.admit(update, &append.messages, runs, identity)?.map_or_else(Some, check_room)
-            }
+            Content::Queue(queue) => queue.admit(update, &append.messages, tasks)?.map_or_else(Some, check_room),
             Content::Empty | Content::Deleted { .. } => Some(Refusal::Deleted),
         };
         if let Some(refusal) = refusal {
@@ -205,10 +234,7 @@ impl Header {
                 let Append { time, messages, .. } = append;
                 origin.effects.push(Effect::Appended { channel, before, publisher, time, messages });
             }
-            Content::Queue(queue) => {
-                let common = TaskTerms { delay_ms: append.delay_ms, identity };
-                queue.append(update, &append, runs, terms.iter().copied().chain(std::iter::repeat(common)))?;
-            }
+            Content::Queue(queue) => queue.append(update, &append, tasks)?,
             _ => {}
         }
         self.content = content;

@@ -8,12 +8,15 @@ use super::header::{Content, Header, History, Queue};
 use super::keys::{Key, Space};
 use super::map::{Direction, Result};
 use super::page::Reader;
-use super::queue::{AddedRun, ErrorRoom, Nack, NamedRow, Selection, Sweep};
+use super::queue::{AddedRun, ErrorRoom, Nack, NamedRow, Selection, Sweep, stored_schedules};
 use super::sessions::Outcome;
 use super::spans::Spans;
 use super::update::{Update, effort};
+use super::wall_clock::Due;
 use super::{feeds, offsets};
-use crate::protocol::{Append, AppendOptions, Failure, GroupRun, Operation, Refusal, Replacement, RunOffer, Written};
+use crate::protocol::{
+    Append, AppendOptions, Failure, Operation, Refusal, Replacement, RunOffer, Settings, Wait, Written,
+};
 
 /// How long writes to a deleted channel are refused. By then, no shard has a pending write to it.
 pub(super) const DELETED_MS: u64 = 3_600_000;
@@ -53,8 +56,17 @@ impl Header {
                 self.append_with(update, append, &options.0, Some(&options.1), origin)
             }
             Operation::AppendMixed(append, tasks) => self.append_mixed(update, append, &tasks, origin),
-            Operation::Replace(append, replacement) => self.replace(update, append, &replacement, origin),
-            Operation::OfferRun(append, offer) => self.offer_run(update, append, &offer, origin),
+            Operation::Replace(append, replacement) => self.replace(update, append, &replacement, false, origin),
+            Operation::AppendTasks(append, tasks) => self.append_tasks(update, append, &tasks, origin),
+            Operation::OfferRun(append, offer) => self.offer_run(update, append, (&offer.0, &offer.1), origin),
+            Operation::OfferStoredRun(append, offer) => {
+                let ((offer, replacement, revision), now) = (&*offer, append.time);
+                stored_schedules::offer(update, replacement.group(), *revision, offer, now, |update| {
+                    self.offer_run(update, append, (offer, replacement), origin)
+                })
+            }
+            // It belongs to no channel, so `Machine` applies it.
+            Operation::Schedule(_) => Ok(Ok(Written::Done)),
             Operation::Copied(copied) => feeds::advance(update, &copied).map(done),
             Operation::Configure { revision, settings } => {
                 if revision >= self.revision() {
@@ -78,38 +90,47 @@ impl Header {
             Operation::Ack(lease) => queue.ack(update, lease, None),
             Operation::AckWithResult(lease, result) => queue.ack(update, lease, Some(&result)),
             Operation::Nack { lease, delay_ms, is_dead } => {
-                let nack = Nack { delay_ms, is_dead, error: None, failure: Failure::default() };
+                let nack = Nack { wait: delay_ms.map(Wait::For), is_dead, error: None, failure: Failure::default() };
                 queue.nack(update, lease, nack, error_room(update, None)?)
             }
             Operation::NackWithError { lease, delay_ms, is_dead, error } => {
-                let nack = Nack { delay_ms, is_dead, error: Some(error), failure: Failure::default() };
+                let nack =
+                    Nack { wait: delay_ms.map(Wait::For), is_dead, error: Some(error), failure: Failure::default() };
                 queue.nack(update, lease, nack, error_room(update, None)?)
             }
             Operation::NackWithFailure { lease, delay_ms, is_dead, error, failure } => {
-                let nack = Nack { delay_ms, is_dead, error, failure };
+                let nack = Nack { wait: delay_ms.map(Wait::For), is_dead, error, failure };
                 queue.nack(update, lease, nack, error_room(update, None)?)
             }
             Operation::NackWithin { lease, delay_ms, is_dead, error, failure, quota } => {
-                let nack = Nack { delay_ms, is_dead, error, failure };
+                let nack = Nack { wait: delay_ms.map(Wait::For), is_dead, error, failure };
                 queue.nack(update, lease, nack, error_room(update, Some(quota))?)
             }
-            Operation::Pause(settings) => {
-                // A queue can be paused before its first task.
-                self.content.initialize(settings);
-                if let Content::Queue(queue) = &mut self.content {
-                    queue.controls.throttle.set_paused(true);
-                }
-                Ok(Ok(Written::Done))
+            Operation::NackUntil { lease, at, error, failure, quota } => {
+                let nack = Nack { wait: Some(Wait::Until(at)), is_dead: false, error, failure };
+                queue.nack(update, lease, nack, error_room(update, quota)?)
+            }
+            Operation::Pause(settings) => Ok(self.pause(update, settings, None)),
+            Operation::PauseFor { settings, duration_ms, time } => {
+                let end = update.wall_clock.due(Wait::For(duration_ms), time, update.now.time);
+                Ok(self.pause(update, settings, Some(end)))
             }
             Operation::Resume => {
-                if queue.controls.throttle.is_paused() {
-                    queue.note_progress(update);
-                }
-                queue.controls.throttle.set_paused(false);
+                queue.resume(update);
                 Ok(Ok(Written::Done))
             }
             Operation::Run(task) => queue.run_now(update, task),
-            Operation::GiveBack { lease, delay_ms } => queue.give_back(update, lease, delay_ms),
+            Operation::GiveBack { lease, delay_ms } => {
+                queue.give_back(update, lease, update.wall_clock.due_at(after(update.now.time, delay_ms)))
+            }
+            Operation::Postpone { lease, wait, time, pauses } => {
+                let due = update.wall_clock.due(wait, time, update.now.time);
+                let outcome = queue.give_back(update, lease, due)?;
+                if pauses && outcome.is_ok() {
+                    queue.pause(update, Some(due));
+                }
+                Ok(outcome)
+            }
             Operation::Cancel(task) => queue.cancel(update, task),
             Operation::CancelAll(list, progress) => queue.cancel_all(update, list.into(), progress),
             Operation::CancelGroup(list, group, progress) => {
@@ -136,18 +157,26 @@ impl Header {
         }
     }
 
+    fn pause(&mut self, update: &mut Update, settings: Settings, end: Option<Due>) -> Outcome {
+        // A queue can be paused before its first task.
+        self.content.initialize(settings);
+        if let Content::Queue(queue) = &mut self.content {
+            queue.pause(update, end);
+        }
+        Ok(Written::Done)
+    }
+
     fn offer_run(
         &mut self,
         update: &mut Update,
         append: Append,
-        (offer, replacement): &(RunOffer, Replacement),
+        (offer, replacement): (&RunOffer, &Replacement),
         origin: Origin,
     ) -> Result<Outcome> {
-        let group = GroupRun::expand(&replacement.options.groups).next().flatten().unwrap_or_default();
         self.content.initialize(append.settings);
-        NamedRow::offer(update, group, offer, append.time, |update| {
+        NamedRow::offer(update, replacement.group(), offer, append.time, |update| {
             let size = self.size().messages;
-            let outcome = self.replace(update, append, replacement, origin)?;
+            let outcome = self.replace(update, append, replacement, true, origin)?;
             Ok(outcome.map(|_| AddedRun { offset: self.last(), has_replaced: self.size().messages == size }))
         })
     }

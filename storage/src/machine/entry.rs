@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::StoreError;
+use super::{ClockReading, StoreError};
 use crate::protocol::{
     self, ChannelKey, Cursor, Lease, LeaseKey, Messages, Publisher, Refusal, ShardAddr, TakeDetails, Task, Write,
     Written,
@@ -66,6 +66,8 @@ pub(crate) enum Command {
     },
     /// Switches the store to format 6, which includes the earlier formats.
     UseFormat6,
+    /// Switches the store to format 7, which includes the earlier formats, and sets its wall clock if the leader knows the time.
+    SetClock(Option<ClockReading>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -3,12 +3,15 @@
 //! A *charge* is the number of bytes that count against the storage limits. The numbered *formats* are versions of the stored layout, which
 //! the parent module lists.
 
+use std::num::NonZeroU32;
+
 use serde::{Deserialize, Serialize};
 
 use super::clock::Moment;
 use super::failure_streak::FailureStreak;
 use super::rows;
 use super::throttle::Throttle;
+use super::wall_clock::Due;
 use crate::protocol::{Kind, LeaseLimits, QueueCounts, QueueOptions, QueueTotals, Settings, Size};
 
 /// What a channel is charged for its header and its timer.
@@ -104,6 +107,35 @@ pub(super) struct Queue {
     /// Also stored after the header.
     #[serde(skip)]
     pub(super) tracking: QueueTracking,
+    /// Also stored after the header.
+    #[serde(skip)]
+    pub(super) sharing: QueueSharing,
+}
+
+/// The part of a queue that format 7 has added. It uses 0 rather than options, because every write copies and compares it.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(super) struct QueueSharing {
+    /// Nothing is due on the wall clock before this time in milliseconds since 1970. It is 0 if nothing waits for that clock.
+    pub(super) alarm: u64,
+    /// The [`Due`] at which the pause ends by itself, or 0.
+    paused_until: u64,
+    /// It never changes. See `queue/unordered`.
+    pub(super) is_unordered: bool,
+    /// In an unordered queue, the round of the last task that was leased.
+    pub(super) round: u64,
+    pub(super) group_size: Option<NonZeroU32>,
+    /// The tasks from this offset on count towards the sizes of their groups. It is 0 until the queue has had a `group_size`.
+    pub(super) counted_from: u64,
+}
+
+impl QueueSharing {
+    pub(super) fn paused_until(&self) -> Option<Due> {
+        (self.paused_until > 0).then_some(Due(self.paused_until))
+    }
+
+    pub(super) fn set_paused_until(&mut self, end: Option<Due>) {
+        self.paused_until = end.map_or(0, |Due(end)| end);
+    }
 }
 
 impl Queue {
@@ -163,12 +195,17 @@ impl Content {
                     extra,
                     controls,
                     tracking,
+                    sharing,
                     ..
                 }),
             ) => {
                 *old = Queue { size_max, bytes_max, lease_ms, attempts_max, backoff_ms, ..*old };
                 old.extra.options.report_as = extra.options.report_as;
                 old.controls.throttle.set_limits(controls.throttle.limits());
+                old.sharing.group_size = sharing.group_size;
+                if sharing.group_size.is_some() && old.sharing.counted_from == 0 {
+                    old.sharing.counted_from = old.last + 1;
+                }
                 // An entry from the upgrade to format 5 can have the same revision without `keep`.
                 if is_new_revision || tracking.keep_ms > 0 {
                     old.tracking.keep_ms = tracking.keep_ms;
@@ -185,10 +222,12 @@ impl Content {
             queue.extra.options = options;
             queue.tracking.keep_ms = keep_ms;
             queue.controls.throttle.set_limits(limits);
-            Content::Queue(queue)
+            queue
         };
-        match kind {
-            Kind::History { ttl_ms } => Content::History(History { size_max, bytes_max, ttl_ms, ..History::default() }),
+        Content::Queue(match kind {
+            Kind::History { ttl_ms } => {
+                return Content::History(History { size_max, bytes_max, ttl_ms, ..History::default() });
+            }
             Kind::Queue { lease_ms, attempts, backoff_ms } => {
                 queue(lease_ms, attempts, backoff_ms, QueueOptions::default(), LeaseLimits::NONE, 0)
             }
@@ -201,7 +240,22 @@ impl Content {
             Kind::QueueWithKeep { lease_ms, attempts, backoff_ms, options, limits, keep_ms } => {
                 queue(lease_ms.into(), attempts, backoff_ms.into(), options, limits, keep_ms)
             }
-        }
+            Kind::QueueWithGroups {
+                lease_ms,
+                attempts,
+                backoff_ms,
+                group_limit,
+                report_as,
+                limits,
+                keep_ms,
+                is_unordered,
+                group_size,
+            } => {
+                let (options, counted_from) = (QueueOptions { group_limit, report_as }, group_size.is_some().into());
+                let sharing = QueueSharing { is_unordered, group_size, counted_from, ..QueueSharing::default() };
+                Queue { sharing, ..queue(lease_ms.into(), attempts, backoff_ms.into(), options, limits, keep_ms) }
+            }
+        })
     }
 
     /// Gives a channel its settings, unless an earlier write has done so.
@@ -270,6 +324,16 @@ impl Header {
 
     pub(super) fn queue_tracking(&self) -> QueueTracking {
         if let Content::Queue(queue) = &self.content { queue.tracking } else { QueueTracking::default() }
+    }
+
+    pub(super) fn queue_sharing(&self) -> QueueSharing {
+        if let Content::Queue(queue) = &self.content { queue.sharing } else { QueueSharing::default() }
+    }
+
+    /// The channel's entry in the index of alarms.
+    pub(super) fn alarm(&self) -> Option<Moment> {
+        let Content::Queue(Queue { sharing, .. }) = &self.content else { return None };
+        (sharing.alarm > 0).then_some(Moment { generation: 0, time: sharing.alarm })
     }
 
     /// See [`History::removed`].

@@ -4,7 +4,7 @@
 use serde::Deserialize;
 
 use super::failure_streak::FailureStreak;
-use super::header::{Content, Header, Queue, QueueControls, QueueExtra, QueueTracking};
+use super::header::{Content, Header, Queue, QueueControls, QueueExtra, QueueSharing, QueueTracking};
 use super::key_log::KeyLog;
 use super::keys::{Key, Space};
 use super::map::{Map, Result};
@@ -26,6 +26,8 @@ struct Stored {
     tracking: QueueTracking,
     #[serde(deserialize_with = "rows::trailing_or_default")]
     failures: FailureStreak,
+    #[serde(deserialize_with = "rows::trailing_or_default")]
+    sharing: QueueSharing,
 }
 
 fn key(channel: ChannelKey) -> Key {
@@ -39,6 +41,10 @@ pub(super) fn encode(key: &[u8], header: &Header, key_log: &KeyLog) -> Result<Bo
     let key_log = Some(key_log).filter(|key_log| key_log.len() > 0);
     if header.removed() > 0 {
         rows::encode(key, &(start, key_log, None::<QueueControls>, Some(header.removed())), &[])
+    } else if header.queue_sharing() != QueueSharing::default() {
+        let end = (Some(header.queue_controls()), None::<u64>, Some(header.queue_tracking()));
+        let newest = (Some(header.queue_tracking().failures), Some(header.queue_sharing()));
+        rows::encode(key, &(start, key_log, end, newest), &[])
     } else if header.queue_tracking() != QueueTracking::default() {
         let end = (Some(header.queue_controls()), None::<u64>, Some(header.queue_tracking()));
         match header.queue_tracking().failures {
@@ -57,10 +63,13 @@ pub(super) fn encode(key: &[u8], header: &Header, key_log: &KeyLog) -> Result<Bo
 }
 
 pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<(Header, KeyLog)> {
-    let (Stored { mut header, extra, key_log, controls, removed, tracking, failures }, _) = rows::decode(key, value)?;
+    let (Stored { mut header, extra, key_log, controls, removed, tracking, failures, sharing }, _) =
+        rows::decode(key, value)?;
     let tracking = QueueTracking { failures, ..tracking };
     match &mut header.content {
-        Content::Queue(queue) => *queue = Queue { extra: extra.unwrap_or_default(), controls, tracking, ..*queue },
+        Content::Queue(queue) => {
+            *queue = Queue { extra: extra.unwrap_or_default(), controls, tracking, sharing, ..*queue }
+        }
         Content::History(history) => history.removed = removed,
         Content::Empty | Content::Deleted { .. } => {}
     }

@@ -34,6 +34,11 @@ pub(super) enum Space {
     TaskRecordsByAge = 16,
     TaskRecordsByQueue = 17,
     TaskRecords = 18,
+    Alarms = 19,
+    ScheduleTotals = 20,
+    ScheduleDefinitions = 21,
+    ScheduleTimers = 22,
+    SchedulesByTime = 23,
 }
 
 impl Space {
@@ -62,6 +67,7 @@ pub(super) enum Table {
     Unreported = 14,
     EarlierLogs = 15,
     Schedules = 16,
+    GroupSizes = 17,
     FeedPositions = 32,
     FeedLag = 33,
 }

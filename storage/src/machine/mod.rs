@@ -16,8 +16,9 @@
 //! | 4 | `Command::UseFormat4`, or the first operation that needs it | Schedules, and a queue's *controls*: its pause, limits and totals |
 //! | 5 | `Command::UseFormat5`, or the first operation that needs it | Schedules outside their queues, the records of finished tasks, the wall clock, and whether a task's previous lease was lost |
 //! | 6 | `Command::UseFormat6` | The record of a finished task replaces older ones even if the records exceed their room. `Operation::AppendMixed` needs this format, but writes the same rows as single appends. |
+//! | 7 | `Command::SetClock`, or the first operation that needs it | Delays and pauses on the wall clock, unordered queues, the sizes of groups, and stored schedules |
 //!
-//! A format extends an existing row only by optional last fields. Shards request only format 6. The rules of the earlier formats remain,
+//! A format extends an existing row only by optional last fields. Shards request format 6, and format 7 once it is needed. The rules of the earlier formats remain,
 //! because replicas replay a log from different checkpoints and must reach identical rows.
 //!
 //! *Log time* is the replicated clock in the entries. A *generation* ends with each recovery of the store, which ends all leases.
@@ -40,17 +41,18 @@
 //! | 5, channel, 3, consumer | none | webhook position |
 //! | 5, channel, 4, offset | `queue::rows::Body` | frame |
 //! | 5, channel, 5, offset | `queue::rows::TaskState`, from the task's first lease on, or if it has a group | |
-//! | 5, channel, 6, time, sequence | offset: ready tasks | |
-//! | 5, channel, 7, time, sequence | offset: delayed tasks | |
+//! | 5, channel, 6, time or round, sequence | `queue::rows::IndexRow`: ready tasks | |
+//! | 5, channel, 7, `wall_clock::Due`, sequence | offset: delayed tasks | |
 //! | 5, channel, 8, generation, deadline, offset | `queue::rows::LeasedRow`: leased tasks | |
 //! | 5, channel, 9, epoch, offset | `queue::rows::LeasedRow`: dead letters | |
 //! | 5, channel, 10, epoch | `queue::dead::Sweep`: an unfinished retry or discard of all dead letters | |
-//! | 5, channel, 11, digest | `queue::groups::GroupRow` | |
+//! | 5, channel, 11, digest | `queue::groups::GroupRow`, or `queue::unordered::GroupRow` | |
 //! | 5, channel, 12, digest, sequence | offset: blocked tasks | |
 //! | 5, channel, 13, offset | `queue::errors::ErrorRow` | |
 //! | 5, channel, 14, offset | offset: dead letters that have not been reported | |
 //! | 5, channel, 15, generation | the last offset that has survived a restore or a recovery: see `earlier_logs` | |
 //! | 5, channel, 16, digest | `queue::schedules::ScheduleRow` | |
+//! | 5, channel, 17, digest | the number of a group's tasks: see `queue::group_sizes` | |
 //! | 5, feed, 32, channel | `feeds::Position`: a source with waiting messages | its name |
 //! | 5, feed, 33 | the number of waiting messages | |
 //! | 7, channel | its label: queues that have such dead letters | |
@@ -60,11 +62,16 @@
 //! | 11, channel, page | none | the fingerprints of logged keys |
 //! | 12, digest | `queue::schedules::NamedRow` | |
 //! | 13 | `queue::schedules::ScheduleImport` | |
-//! | 14 | the offset of the `wall_clock` | |
+//! | 14 | `wall_clock::Stored` | |
 //! | 15 | `task_records::Summary` | |
 //! | 16, sequence | `task_records::IndexRow`: the records of all queues by age | |
 //! | 17, channel, sequence | `task_records::QueueIndexRow`: the records of one queue by age | |
 //! | 18, channel, offset | `queue::finished::RecordRow` | frame |
+//! | 19, 0, wall time, channel | none: the queue's alarm | |
+//! | 20 | `queue::schedules::stored::Totals` | |
+//! | 21, start of the name, digest | `queue::schedules::stored::DefinitionRow` | |
+//! | 22, digest | `queue::schedules::stored::TimerRow` | |
+//! | 23, time, digest | a stored schedule's name, by its next and by its last offer | |
 //!
 //! The rows that start with 1, 2, 3, 9 and 15 change with almost every write, so they are kept in memory and written by `flush`.
 //!
@@ -114,10 +121,12 @@ pub(crate) use keys::{KeyBytes, check_key};
 pub(crate) use map::{Direction, Map, StoreError};
 pub(crate) use page::page_bytes;
 pub(crate) use publishers::expiry;
-pub(crate) use queue::Selection;
+pub(crate) use queue::{Selection, disable_schedules};
 pub(crate) use rows::is_intact;
 #[cfg(test)]
 pub(crate) use sessions::is_session_row;
 pub(crate) use state::{Backlog, Machine};
+pub(crate) use summary::FORMAT_7;
 #[cfg(test)]
 pub(crate) use summary::Totals;
+pub(crate) use wall_clock::ClockReading;

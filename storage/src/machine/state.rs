@@ -8,14 +8,15 @@ use super::cache::{CHANNEL_BYTES_MAX, Channel, HeaderCache};
 use super::clock::Moment;
 use super::entry::{Command, Effect, Entry};
 use super::header::{Content, Header, History};
+use super::keys::Space;
 use super::map::{Map, Result, StoreError};
 use super::page::{Reader, page_bytes};
 use super::publishers::{PUBLISHER_BYTES_MAX, Publishers};
-use super::queue::ScheduleImport;
+use super::queue::{ScheduleImport, stored_schedules};
 use super::removals::MergedRemovals;
 use super::serials::Serials;
 use super::sessions::{Admission, Outcome, Sessions};
-use super::summary::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6, FORMAT_WITH_KEY, Summary, Totals};
+use super::summary::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6, FORMAT_7, FORMAT_WITH_KEY, Summary, Totals};
 use super::task_records::{StoreUsage, TaskRecords};
 use super::timers::Timers;
 use super::update::{Update, step_rows};
@@ -26,6 +27,7 @@ use crate::protocol::{
     Waiting, Wanted, Write, Written,
 };
 
+mod alarms;
 mod queues;
 mod records;
 mod schedules;
@@ -69,6 +71,7 @@ pub(crate) struct Machine {
     publishers: Publishers,
     sessions: Sessions,
     timers: Timers,
+    alarms: Timers,
     schedule_import: ScheduleImport,
     task_records: TaskRecords,
     wall_clock: WallClock,
@@ -84,7 +87,7 @@ impl Machine {
 
     pub(super) fn open_with(map: &dyn Map, sizes: CacheSizes) -> Result<Self> {
         let Summary { format, now, totals, lease_key } = Summary::read(map)?;
-        let (sessions, timers) = (Sessions::open(map)?, Timers::open(map)?);
+        let (sessions, timers) = (Sessions::open(map)?, Timers::open(map, Space::Timers)?);
         Ok(Machine {
             now,
             totals,
@@ -94,6 +97,7 @@ impl Machine {
             publishers: Publishers::new(sizes.publisher_bytes),
             sessions,
             timers,
+            alarms: Timers::open(map, Space::Alarms)?,
             schedule_import: ScheduleImport::open(map)?,
             task_records: TaskRecords::open(map)?,
             wall_clock: WallClock::open(map)?,
@@ -174,7 +178,8 @@ impl Machine {
             Command::UseFormat3 => self.format = self.format.max(FORMAT_3),
             Command::UseFormat4 => self.format = self.format.max(FORMAT_4),
             Command::UseFormat5 => self.format = self.format.max(FORMAT_5),
-            Command::UseFormat6 => self.format = FORMAT_6,
+            Command::UseFormat6 => self.format = self.format.max(FORMAT_6),
+            Command::SetClock(reading) => self.set_clock(map, reading)?,
         }
         Ok(())
     }
@@ -199,7 +204,7 @@ impl Machine {
                 Ok(update.budget.saturating_sub(TIMER_ROWS))
             })?;
         }
-        Ok(())
+        if self.format >= FORMAT_7 { self.fire_alarms(map, effects) } else { Ok(()) }
     }
 
     fn write(
@@ -220,6 +225,9 @@ impl Machine {
         }
         if self.format < FORMAT_6 && operation.needs_version_12() {
             self.format = FORMAT_6;
+        }
+        if self.format < FORMAT_7 && operation.needs_version_13() {
+            self.set_clock(map, None)?;
         }
         let lease = operation.lease();
         let task = if let Operation::Cancel(task) | Operation::Run(task) = operation { Some(task) } else { None };
@@ -242,8 +250,10 @@ impl Machine {
                 let writer = Writer { shard: from, bytes_max };
                 let result = if operation.append_options().is_some_and(|options| options.records.is_some()) {
                     self.append_with_records(map, (writer, channel), operation, effects)?
-                } else if self.postpones_offer(map, &operation)? {
-                    Ok(Written::OfferAgain)
+                } else if let Some(postponed) = self.postpone_offer(map, &operation)? {
+                    Ok(postponed)
+                } else if let Operation::Schedule(change) = operation {
+                    stored_schedules::change(map, *change, &mut self.totals.bytes, bytes_max)?
                 } else {
                     self.run(map, (writer, channel), operation, effects)?
                 };
@@ -356,6 +366,9 @@ impl Machine {
             let is_changed = *header != old;
             if is_changed {
                 self.timers.replace(map, channel, old.timer, header.timer)?;
+                if old.alarm() != header.alarm() {
+                    self.alarms.replace(map, channel, old.alarm(), header.alarm())?;
+                }
                 self.totals.replace(&old, header);
                 groups::replace(map, &old, header)?;
                 queue::index_unreported(map, channel, &old, header)?;
@@ -417,7 +430,7 @@ impl Machine {
         if self.schedule_import.is_running() {
             return Some(self.now.time);
         }
-        self.timers.next().map(|(due, _)| due.max(self.now).time)
+        self.timers.next().map(|(due, _)| due.max(self.now).time).into_iter().chain(self.next_alarm()).min()
     }
 
     /// Reads a history as it is at log time `time`, which may be after the last entry.

@@ -16,10 +16,11 @@ pub(super) const FORMAT_3: u32 = 3;
 pub(super) const FORMAT_4: u32 = 4;
 pub(super) const FORMAT_5: u32 = 5;
 pub(super) const FORMAT_6: u32 = 6;
+pub(crate) const FORMAT_7: u32 = 7;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Totals {
-    /// The bytes of all channels that count against the storage limit.
+    /// The bytes of all channels and stored schedules that count against the storage limit.
     pub(crate) bytes: u64,
     /// How many channels have data.
     pub(crate) channels: u64,
@@ -67,9 +68,9 @@ impl Summary {
     pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Self> {
         let (Stored { summary, newer_format }, _) = rows::decode(key, value)?;
         let format = newer_format.unwrap_or(summary.format);
-        if !(FORMAT_WITHOUT_KEY..=FORMAT_6).contains(&format) {
+        if !(FORMAT_WITHOUT_KEY..=FORMAT_7).contains(&format) {
             return Err(StoreError::Damaged(format!(
-                "it has format {format}, and this version reads format {FORMAT_6}"
+                "it has format {format}, and this version reads format {FORMAT_7}"
             )));
         }
         Ok(Summary { format, ..summary })

@@ -1,4 +1,6 @@
 //! The timers of durable channels, for expiry, delays and deletions. Each channel has at most one, in an index that is ordered by due time.
+//!
+//! A second index has the *alarms* of queues, which are timers on the wall clock. Their generation is 0.
 
 use std::collections::BTreeSet;
 
@@ -12,25 +14,26 @@ use crate::protocol::ChannelKey;
 const CACHED_MAX: usize = if cfg!(test) { 2 } else { 256 };
 
 pub(super) struct Timers {
+    space: Space,
     /// The first rows of the index, so that one scan serves many timers. It is empty only if the index is.
     first: BTreeSet<(Moment, ChannelKey)>,
     /// Whether the index may have more rows.
     has_more: bool,
 }
 
-fn key(due: Moment, channel: ChannelKey) -> Key {
-    Key::new(Space::Timers).with(due.generation).with(due.time).with(channel.0)
+fn key(space: Space, due: Moment, channel: ChannelKey) -> Key {
+    Key::new(space).with(due.generation).with(due.time).with(channel.0)
 }
 
 impl Timers {
-    pub(super) fn open(map: &dyn Map) -> Result<Self> {
+    pub(super) fn open(map: &dyn Map, space: Space) -> Result<Self> {
         let mut first = BTreeSet::new();
-        rows::scan(map, &Key::new(Space::Timers).all(), Direction::Forward, |key, (), _| {
+        rows::scan(map, &Key::new(space).all(), Direction::Forward, |key, (), _| {
             let [generation, time, channel] = keys::suffix(key);
             first.insert((Moment { generation, time }, ChannelKey(channel)));
             Ok(first.len() < CACHED_MAX)
         })?;
-        Ok(Timers { has_more: first.len() == CACHED_MAX, first })
+        Ok(Timers { space, has_more: first.len() == CACHED_MAX, first })
     }
 
     pub(super) fn next(&self) -> Option<(Moment, ChannelKey)> {
@@ -49,11 +52,11 @@ impl Timers {
             return Ok(());
         }
         if let Some(old) = old {
-            map.remove(&key(old, channel))?;
+            map.remove(&key(self.space, old, channel))?;
             self.first.remove(&(old, channel));
         }
         if let Some(new) = new {
-            rows::put(map, &key(new, channel), &(), &[])?;
+            rows::put(map, &key(self.space, new, channel), &(), &[])?;
             if !self.has_more || self.first.last().is_some_and(|last| (new, channel) < *last) {
                 self.first.insert((new, channel));
             }
@@ -62,7 +65,7 @@ impl Timers {
             self.first.pop_last();
             self.has_more = true;
         } else if self.first.is_empty() && self.has_more {
-            *self = Timers::open(map)?;
+            *self = Timers::open(map, self.space)?;
         }
         Ok(())
     }

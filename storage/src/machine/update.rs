@@ -13,7 +13,7 @@ use super::rows;
 use super::serials::Serials;
 use super::spans::Spans;
 use super::task_records::{StoreUsage, TaskRecords};
-use super::wall_clock::WallClock;
+use super::wall_clock::{Due, WallClock};
 use crate::protocol::{ChannelKey, Cursor};
 
 /// How many messages, tasks or rows one step of background work handles. This takes a few milliseconds.
@@ -62,6 +62,15 @@ impl Update<'_> {
     /// Returns the milliseconds since 1970, if they are known.
     pub(super) fn wall_time(&self) -> Option<u64> {
         self.wall_clock.at(self.now.time)
+    }
+
+    /// Returns the end of a wait that is over now.
+    pub(super) fn due_now(&self) -> Due {
+        self.wall_clock.due_at(self.now.time)
+    }
+
+    pub(super) fn is_due(&self, due: Due) -> bool {
+        self.wall_clock.is_due(due, self.now.time)
     }
 
     /// Writes a row without raw bytes.

@@ -221,7 +221,8 @@ impl Partition {
             let sync_micros = self.directory.sync_micros();
             let task_records =
                 self.lifecycle.open_replica().map(|replica| replica.task_record_totals()).unwrap_or_default();
-            output(Output::Disk(DiskStatus { free_bytes, is_low, sync_micros, unused_stores, task_records }));
+            let format = self.lifecycle.open_replica().map_or(0, |replica| replica.format());
+            output(Output::Disk(DiskStatus { free_bytes, is_low, sync_micros, unused_stores, task_records, format }));
         }
         if is_low != was_low {
             let message = if is_low {

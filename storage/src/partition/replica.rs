@@ -249,6 +249,10 @@ impl Replica {
         status.tasks = totals.tasks;
     }
 
+    pub(super) fn format(&self) -> u32 {
+        self.machine.format()
+    }
+
     pub(super) fn task_record_totals(&self) -> protocol::TaskRecordTotals {
         self.machine.task_record_totals()
     }

@@ -26,6 +26,7 @@ pub struct Restore {
     directory: Directory,
     sizes: Sizes,
     random: Random,
+    disables_schedules: bool,
 }
 
 /// The group that a restore has created.
@@ -41,7 +42,12 @@ impl Restore {
     /// The seed must be different for every restore.
     pub fn new(disk: impl Disk + 'static, seed: u64) -> Restore {
         let directory = Directory::new(Box::new(disk));
-        Restore { store: None, directory, sizes: Sizes::DEFAULT, random: Random::new(seed) }
+        Restore { store: None, directory, sizes: Sizes::DEFAULT, random: Random::new(seed), disables_schedules: false }
+    }
+
+    /// Makes the stored schedules add no runs in the new group, until each is put again.
+    pub fn disable_schedules(&mut self) {
+        self.disables_schedules = true;
     }
 
     /// Adds the rows of one [`BackupEvent::Rows`](protocol::BackupEvent::Rows).
@@ -67,8 +73,12 @@ impl Restore {
 
     /// Turns the added rows, if any, into a group whose only member is `node`.
     pub fn finish(mut self, node: u64) -> Result<Restored, String> {
+        let disables_schedules = self.disables_schedules;
         self.run(|cx, store| {
             let mut store = store.take().map_or_else(|| Store::create(cx), Ok)?;
+            if disables_schedules {
+                machine::disable_schedules(&mut store.rows())?;
+            }
             let mut machine = Machine::open(&store.rows())?;
             machine.preserve_cursors(&mut store.rows())?;
             let founding = next_founding(cx, replica::founding_generation(machine.generation()), node);
@@ -86,6 +96,7 @@ impl Restore {
             return Err(format!("it has no {MANIFEST_FILE}; copy the directory of a node that has a replica"));
         };
         let data_files = if root == MANIFEST_FILE { store::data_files(&names) } else { Vec::new() };
+        let disables_schedules = self.disables_schedules;
         let restored = self.run(|cx, _| {
             for name in data_files.into_iter().chain([root]) {
                 copy(&source, cx.directory, name)?;
@@ -102,7 +113,11 @@ impl Restore {
                 return Ok(None);
             }
             let founding = next_founding(cx, recorded.generation.max(old.founding.generation), node);
-            files::recover(cx, &mut store, &old, founding)?;
+            let checkpoint = files::recover(cx, &mut store, &old, founding)?;
+            if disables_schedules {
+                machine::disable_schedules(&mut store.rows())?;
+                store.commit_checkpoint(&checkpoint)?;
+            }
             Wal::remove_files(cx.directory, 0)?;
             cx.directory.sync()?;
             describe(&mut store, founding).map(Some)
@@ -114,7 +129,7 @@ impl Restore {
         &mut self,
         work: impl FnOnce(&mut Context<'_>, &mut Option<Store>) -> Result<T, StoreError>,
     ) -> Result<T, String> {
-        let Restore { store, directory, sizes, random } = self;
+        let Restore { store, directory, sizes, random, .. } = self;
         let view = &View { node: 0, session: 0, is_serving: false, members: Vec::new(), founding: None, bytes_max: 0 };
         let cx = &mut Context { now: 0, view, directory, sizes, free_bytes: u64::MAX, random, output: &mut drop };
         catch_panic(|| work(cx, store)).map_err(|error| error.to_string())

@@ -60,6 +60,7 @@ impl Service {
     pub(super) fn on_view(&mut self, cx: &Context<'_>) {
         let sessions: Vec<u64> = cx.peers().map(|(_, session)| session).chain([cx.view.session]).collect();
         self.leader.set_sessions(&sessions);
+        self.leader.set_node_count(cx.view.members.len());
     }
 
     pub(super) fn on_request(&mut self, from: ShardAddr, request: Request) {

@@ -48,6 +48,9 @@ pub struct QueueActivity {
     /// For how long every attempt has failed. It is present from storage format 6 on, and encoded by `Response::QueuesWithFailures`.
     #[serde(skip)]
     pub failing_ms: Option<u64>,
+    /// When the pause ends by itself, in milliseconds since 1970. It is encoded by `Response::QueuesWithPauses`.
+    #[serde(skip)]
+    pub paused_until: Option<u64>,
 }
 
 /// When and where a task's attempt has failed.

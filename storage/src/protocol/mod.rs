@@ -12,10 +12,13 @@ mod request;
 mod response;
 #[cfg(test)]
 pub(crate) mod round_trips;
+mod schedules;
 mod shared;
 mod strict_keys;
 mod task_records;
 mod tasks;
+
+use std::num::NonZeroU32;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -28,14 +31,17 @@ pub use controls::{
 pub use node::{
     BackupCommand, BackupError, BackupEvent, DiskStatus, Founding, Health, Input, Member, Output, Replica, Status, View,
 };
-pub use offerer::Offerer;
+pub use offerer::{CLOCK_STEP_MAX_MS, Offerer};
 pub use page_limit::{PAGE_BYTES, PAGE_MESSAGES, PAGE_SCALE_MAX, PageLimit};
 pub use request::{
-    Append, AppendOptions, Feeds, Message, Messages, MixedTasks, Operation, Quota, Record, Records, Replacement,
-    Request, Start, Target, TaskTerms, Wanted, Write,
+    Append, AppendOptions, Feeds, Message, Messages, MixedTasks, NewTasks, Operation, Quota, Record, Records,
+    Replacement, Request, Start, Target, TaskTerms, Terms, Wait, Wanted, Write,
 };
 pub use response::{
     Batch, DeadLetter, Description, Page, Refusal, Response, Resume, Size, Task, TaskDetails, Waiting, Written,
+};
+pub use schedules::{
+    Deferral, SCHEDULES_MAX, ScheduleChange, ScheduleDefinition, SchedulePosition, ScheduleQuery, StoredSchedule,
 };
 pub use strict_keys::{KEY_AGE_MS, KEYS_MAX, NumberedKeys, PublisherRecord, SEQUENCE_LEAD_MAX, StrictKeys, Verdict};
 pub use task_records::{Ending, Execution, TakeDetails, TaskRecordTotals, TaskResult, task_record_budget};
@@ -110,6 +116,10 @@ impl Settings {
     pub fn is_queue(&self) -> bool {
         !matches!(self.kind, Kind::History { .. })
     }
+
+    pub fn keeps_records(&self) -> bool {
+        matches!(self.kind, Kind::QueueWithKeep { .. } | Kind::QueueWithGroups { keep_ms: 1.., .. })
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -145,6 +155,20 @@ pub enum Kind {
         options: QueueOptions,
         limits: LeaseLimits,
         keep_ms: u32,
+    },
+    /// A queue that is unordered, or limits the size of its groups. It needs storage format 7. The options are flattened, because their
+    /// padding would enlarge every append.
+    QueueWithGroups {
+        lease_ms: u32,
+        attempts: Option<u32>,
+        backoff_ms: u32,
+        group_limit: u32,
+        report_as: Option<u128>,
+        limits: LeaseLimits,
+        /// 0 if the queue keeps no records.
+        keep_ms: u32,
+        is_unordered: bool,
+        group_size: Option<NonZeroU32>,
     },
 }
 

@@ -101,6 +101,8 @@ pub struct DiskStatus {
     pub unused_stores: u64,
     /// All zero unless the node has an open replica.
     pub task_records: TaskRecordTotals,
+    /// The replica's storage format, or 0 unless the node has an open one.
+    pub format: u32,
 }
 
 /// The start of a Raft group, as recorded in the control log. The first of each generation wins.

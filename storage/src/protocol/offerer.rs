@@ -4,7 +4,7 @@
 use super::{Offer, Offered, Overdue, RunOffer, Settlement};
 
 /// A clock that steps back by up to this much repeats no run. A stored time that is further ahead is reset.
-const CLOCK_STEP_MAX_MS: u64 = 3_600_000;
+pub const CLOCK_STEP_MAX_MS: u64 = 3_600_000;
 
 /// One definition of a schedule, for as long as the node leads the partition.
 ///
@@ -58,9 +58,8 @@ impl Offerer {
         !is_kept
     }
 
-    /// Makes an offer even if no run is due, so that the partition stores the upcoming runs.
-    #[cfg(test)]
-    pub(crate) fn offer_again(&mut self) {
+    /// Makes an offer even if no run is due.
+    pub fn offer_again(&mut self) {
         self.covered = None;
     }
 }

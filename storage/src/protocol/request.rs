@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 
 use super::{
     Blob, Cancellation, ChannelKey, Cursor, Failure, GroupRun, Kind, Lease, LeaseKey, ListPosition, Offer, RunOffer,
-    Settings, StrictKeys, TakeDetails, TaskList, TaskResult,
+    ScheduleChange, ScheduleQuery, Settings, StrictKeys, TakeDetails, TaskList, TaskResult,
 };
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -146,7 +146,7 @@ pub enum Request {
     },
     /// The partition switches to storage format 5, unless it has it.
     UseFormat5,
-    /// The shard's clock, in milliseconds since 1970. The partition dates leases and records by it.
+    /// The shard's clock, in milliseconds since 1970. The partition derives its wall clock from these reports.
     ReportClock(u64),
     /// Like `AckAndTake` if it has `acks`, and otherwise like `Take`.
     TakeWith {
@@ -172,6 +172,13 @@ pub enum Request {
         ticket: u64,
         channel: ChannelKey,
         wanted: Wanted,
+    },
+    /// The partition switches to storage format 7, unless it has it. This and the next request need protocol version 13 on every node.
+    UseFormat7,
+    /// `Response::Schedules` follows.
+    Schedules {
+        ticket: u64,
+        query: ScheduleQuery,
     },
 }
 
@@ -294,6 +301,80 @@ pub enum Operation {
     AckWithResult(Lease, TaskResult),
     /// Adds tasks that differ in their delay, or in what they replace.
     AppendMixed(Append, Box<MixedTasks>),
+    /// Adds tasks with any options. This and the operations below need storage format 7.
+    AppendTasks(Append, Box<NewTasks>),
+    /// Like `GiveBack`, on the wall clock. With `pauses`, the queue is paused until the task is due.
+    Postpone {
+        lease: Lease,
+        wait: Wait,
+        /// When it was requested, in milliseconds since 1970.
+        time: u64,
+        pauses: bool,
+    },
+    /// Like `NackWithin`, for a task that is due at a time in milliseconds since 1970.
+    NackUntil {
+        lease: Lease,
+        at: u64,
+        error: Option<String>,
+        failure: Failure,
+        quota: Option<Quota>,
+    },
+    /// Like `Pause`, for a duration from `time` on. It never shortens a pause.
+    PauseFor {
+        settings: Settings,
+        duration_ms: u64,
+        time: u64,
+    },
+    /// Changes a stored schedule. The write's channel is ignored.
+    Schedule(Box<ScheduleChange>),
+    /// Like `OfferRun`, for this revision of a stored schedule.
+    OfferStoredRun(Append, Box<(RunOffer, Replacement, u64)>),
+}
+
+/// How long a task waits before it is ready.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Wait {
+    /// For this many milliseconds.
+    For(u64),
+    /// Until this time in milliseconds since 1970.
+    Until(u64),
+}
+
+impl Default for Wait {
+    fn default() -> Self {
+        Wait::NONE
+    }
+}
+
+impl Wait {
+    pub const NONE: Wait = Wait::For(0);
+
+    pub fn until(self) -> Option<u64> {
+        if let Wait::Until(time) = self { Some(time) } else { None }
+    }
+}
+
+/// The options of [`Operation::AppendTasks`]. Several tasks need room as if none of them replaced a task, unless all have the same group
+/// and the same terms.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct NewTasks {
+    pub options: AppendOptions,
+    pub strict: Option<StrictKeys>,
+    /// One for each task.
+    pub terms: Vec<Terms>,
+    /// The group that the tasks without one count towards.
+    pub owner: Option<String>,
+    /// The append is refused if a stored schedule has one of these names, and the queue whose name is `queue`.
+    pub forbidden_schedules: Vec<String>,
+    pub queue: String,
+}
+
+/// When a task is due, and what it replaces.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Terms {
+    pub wait: Wait,
+    /// Present if the task is a replacement. See [`Replacement::identity`].
+    pub identity: Option<u128>,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -318,6 +399,12 @@ pub struct Replacement {
     pub offer: Option<Offer>,
 }
 
+impl Replacement {
+    pub fn group(&self) -> &str {
+        GroupRun::expand(&self.options.groups).next().flatten().unwrap_or_default()
+    }
+}
+
 /// The options of tasks that each have their own delay and identity. They need room as if none of them replaced a task.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MixedTasks {
@@ -327,7 +414,7 @@ pub struct MixedTasks {
     pub terms: Vec<TaskTerms>,
 }
 
-/// When a task is due, and what it replaces.
+/// The [`Terms`] of storage format 6.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TaskTerms {
     pub delay_ms: u64,
@@ -390,6 +477,8 @@ impl Operation {
             | Operation::AppendWith(append, _)
             | Operation::AppendStrict(append, _)
             | Operation::AppendMixed(append, _)
+            | Operation::AppendTasks(append, _)
+            | Operation::OfferStoredRun(append, _)
             | Operation::Replace(append, _)
             | Operation::OfferRun(append, _) => Some(append),
             _ => None,
@@ -441,9 +530,33 @@ impl Operation {
         matches!(self, Operation::AppendMixed(..))
     }
 
-    /// The length of an ack's result, and 0 for any other operation.
+    /// Whether applying it switches the store to format 7.
+    #[inline]
+    pub fn needs_version_13(&self) -> bool {
+        let has_groups = |settings: &Settings| matches!(settings.kind, Kind::QueueWithGroups { .. });
+        match self {
+            Operation::AppendTasks(..)
+            | Operation::Postpone { .. }
+            | Operation::NackUntil { .. }
+            | Operation::PauseFor { .. }
+            | Operation::Schedule(_)
+            | Operation::OfferStoredRun(..) => true,
+            Operation::Configure { settings, .. } | Operation::Pause(settings) => has_groups(settings),
+            _ => {
+                let records = self.append_options().and_then(|options| options.records.as_ref());
+                self.append().is_some_and(|append| has_groups(&append.settings))
+                    || records.is_some_and(|records| records.targets.iter().any(|feed| has_groups(&feed.settings)))
+            }
+        }
+    }
+
+    /// The length of an ack's result or of a schedule, and 0 for any other operation.
     pub fn result_bytes(&self) -> usize {
-        if let Operation::AckWithResult(_, result) = self { result.bytes() } else { 0 }
+        match self {
+            Operation::AckWithResult(_, result) => result.bytes(),
+            Operation::Schedule(change) => super::encoded_len(change),
+            _ => 0,
+        }
     }
 
     /// Turns an operation that works in steps into the step after the one that has returned `next`.
@@ -466,6 +579,8 @@ impl Operation {
             | Operation::NackWithError { lease, .. }
             | Operation::NackWithFailure { lease, .. }
             | Operation::NackWithin { lease, .. }
+            | Operation::NackUntil { lease, .. }
+            | Operation::Postpone { lease, .. }
             | Operation::GiveBack { lease, .. } => Some(*lease),
             _ => None,
         }
@@ -480,6 +595,8 @@ impl Operation {
             | Operation::NackWithError { lease, .. }
             | Operation::NackWithFailure { lease, .. }
             | Operation::NackWithin { lease, .. }
+            | Operation::NackUntil { lease, .. }
+            | Operation::Postpone { lease, .. }
             | Operation::GiveBack { lease, .. } => Some(lease),
             _ => None,
         }
@@ -495,7 +612,7 @@ pub struct Append {
     pub publisher: u64,
     /// The digest of the idempotency key.
     pub key: Option<u128>,
-    /// Milliseconds since 1970. It is only shown to clients.
+    /// When it was requested, in milliseconds since 1970.
     pub time: u64,
     /// How long tasks wait before they are ready.
     pub delay_ms: u64,

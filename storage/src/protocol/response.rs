@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Blob, Cancellation, ChannelKey, Cursor, DeadReason, Execution, Failure, LastRun, Lease, ListPosition, Offered,
-    Overdue, Publisher, QueueActivity, QueueCounts, QueueStats, RunState, TaskInfo,
+    Overdue, Publisher, QueueActivity, QueueCounts, QueueStats, RunState, SchedulePosition, StoredSchedule, TaskInfo,
 };
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -142,6 +142,17 @@ pub enum Response {
         ticket: u64,
         queues: Vec<(Cursor, QueueStats, QueueActivity, [Option<u64>; 2])>,
     },
+    /// Like `QueuesWithFailures` with `paused_until`, if any queue has that.
+    QueuesWithPauses {
+        ticket: u64,
+        queues: Vec<(Cursor, QueueStats, QueueActivity, [Option<u64>; 3])>,
+    },
+    /// `next` is present if there may be more.
+    Schedules {
+        ticket: u64,
+        schedules: Vec<StoredSchedule>,
+        next: Option<SchedulePosition>,
+    },
 }
 
 /// The oldest messages of one source channel that a feed has yet to copy.
@@ -209,6 +220,12 @@ impl Response {
         if queues.iter().all(|(.., activity)| activity.stalled_ms.is_none()) {
             return Response::QueuesWithActivity { ticket, queues };
         }
+        if queues.iter().any(|(.., activity)| activity.paused_until.is_some()) {
+            let split = |(end, stats, activity): (_, _, QueueActivity)| {
+                (end, stats, activity, [activity.stalled_ms, activity.failing_ms, activity.paused_until])
+            };
+            return Response::QueuesWithPauses { ticket, queues: queues.into_iter().map(split).collect() };
+        }
         if queues.iter().any(|(.., activity)| activity.failing_ms.is_some()) {
             let split = |(end, stats, activity): (_, _, QueueActivity)| {
                 (end, stats, activity, [activity.stalled_ms, activity.failing_ms])
@@ -263,6 +280,13 @@ impl Response {
                 };
                 Response::QueuesDescribed { ticket, queues: queues.into_iter().map(join).collect() }
             }
+            Response::QueuesWithPauses { ticket, queues } => {
+                let join = |(end, stats, activity, [stalled_ms, failing_ms, paused_until]): (_, _, _, [_; 3])| {
+                    let activity = QueueActivity { stalled_ms, failing_ms, paused_until, ..activity };
+                    (end, QueueStats { activity: Some(activity), ..stats })
+                };
+                Response::QueuesDescribed { ticket, queues: queues.into_iter().map(join).collect() }
+            }
             Response::LastRuns { ticket, runs } => {
                 let runs = runs.into_iter().map(|due| LastRun { due, state: RunState::Unknown }).collect();
                 Response::LastRunStates { ticket, runs }
@@ -294,7 +318,9 @@ impl Response {
                 tasks.iter().map(|(task, failure, execution)| task.bytes() + stack(failure) + execution.bytes()).sum()
             }
             Response::QueuesWithFailures { queues, .. } => queues.len() * QUEUE_COST,
+            Response::QueuesWithPauses { queues, .. } => queues.len() * QUEUE_COST,
             Response::QueuesWithStalls { queues, .. } => queues.len() * QUEUE_COST,
+            Response::Schedules { schedules, .. } => schedules.iter().map(|stored| stored.definition.bytes()).sum(),
             Response::QueuesDescribed { queues, .. } => queues.len() * QUEUE_COST,
             Response::QueuesWithActivity { queues, .. } => queues.len() * QUEUE_COST,
             Response::Sizes { sizes, .. } => size_of_val(&sizes[..]),
@@ -329,6 +355,10 @@ pub enum Written {
     Overdue(Overdue),
     /// The partition is switching to storage format 5, and has not looked at the offer.
     OfferAgain,
+    /// The stored schedule of an offer has changed, or is gone. Nothing was added.
+    Outdated,
+    /// The offer was for a schedule from the configuration, which has erased the stored definition of its name. Offer it again.
+    TakenOver,
 }
 
 /// Why a write changed nothing.
@@ -356,6 +386,12 @@ pub enum Refusal {
     OutcomeUnknown,
     /// The task to run is leased, or is a dead letter.
     NotWaiting,
+    /// A task's group has reached the queue's `group_size`.
+    TaskGroupFull,
+    /// One of `NewTasks::forbidden_schedules` exists.
+    ScheduleName,
+    /// There are [`SCHEDULES_MAX`](super::SCHEDULES_MAX) stored schedules.
+    TooManySchedules,
 }
 
 /// Consecutive messages that were published together.

@@ -88,6 +88,8 @@ pub enum TaskStatus {
     Dead(DeadReason),
     /// Only its record is left.
     Finished(Ending),
+    /// Delayed until this time in milliseconds since 1970. It needs storage format 7.
+    DelayedUntil(u64),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -4,6 +4,7 @@
 use super::dead::Sweep;
 use super::listing::{Selection, TaskReader};
 use super::rows::{End, TaskState, read_body};
+use super::unordered::EXCLUSIVE;
 use crate::machine::header::Queue;
 use crate::machine::map::Result;
 use crate::machine::sessions::Outcome;
@@ -12,7 +13,13 @@ use crate::protocol::{Cancellation, Cursor, ListPosition, Refusal, TaskList, Wri
 
 impl Queue {
     pub(super) fn reader<'a>(&self, update: &'a Update) -> TaskReader<'a> {
-        TaskReader { map: &*update.map, channel: update.channel, queue: *self, now: update.now }
+        TaskReader {
+            map: &*update.map,
+            channel: update.channel,
+            queue: *self,
+            now: update.now,
+            clock: update.wall_clock,
+        }
     }
 
     pub(super) fn find_state(&self, update: &Update, task: Cursor) -> Result<Option<TaskState>> {
@@ -71,7 +78,7 @@ impl Queue {
 
         for row in self.reader(update).index(selection, after, limit + 1)? {
             let ListPosition([first, second, third]) = row.position;
-            if list == TaskList::Ready && (first, second) > (time, sequence) {
+            if list == TaskList::Ready && !self.sharing.is_unordered && (first, second) > (time, sequence) {
                 break;
             }
             if update.budget == 0
@@ -91,7 +98,7 @@ impl Queue {
             let state = self.reader(update).listed_state(list, &row, &body, &frame)?;
             let entered = match list {
                 _ if is_judged_by_lease => state.extra.leased_at,
-                TaskList::Blocked => third,
+                TaskList::Blocked => third & !EXCLUSIVE,
                 _ => second,
             };
             // A task that has entered the list since the first step stays.

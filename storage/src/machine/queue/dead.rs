@@ -66,7 +66,7 @@ impl Queue {
     ) -> Result<()> {
         match sweep {
             Sweep::Retry => {
-                let task = Joining { offset, due: update.now.time, sizes: None, identity: None };
+                let task = Joining { offset, due: update.due_now(), sizes: None, identity: None };
                 let position = self.join_group(update, state.extra.group, task)?;
                 self.relink(update, offset, TaskState { attempts: 0, ..state }, position)
             }

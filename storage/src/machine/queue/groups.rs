@@ -1,4 +1,4 @@
-//! Task groups in a work queue. At most `group_limit` tasks of a group are *active* (ready, delayed or leased) at a time. The others are
+//! Task groups in an ordered work queue. At most `group_limit` tasks of a group are *active* (ready, delayed or leased) at a time. The others are
 //! *blocked*, and become active in order.
 //!
 //! A group has a row with the number of its active tasks. Its other tasks are in the blocked index, which no lease reads. A group
@@ -11,10 +11,12 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::{GroupId, Position, TaskState, state_key};
 use crate::machine::header::Queue;
-use crate::machine::keys::Table;
-use crate::machine::map::Result;
+use crate::machine::keys::{Key, Table};
+use crate::machine::map::{Map, Result};
 use crate::machine::rows;
 use crate::machine::update::Update;
+use crate::machine::wall_clock::Due;
+use crate::protocol::ChannelKey;
 
 /// What a task in a group is charged for its longer rows and for the group's row, in addition to the group's name.
 const GROUP_CHARGE: u64 = 160;
@@ -40,7 +42,7 @@ pub(super) struct Replaceable {
 pub(super) struct Joining {
     pub(super) offset: u64,
     /// When its delay ends.
-    pub(super) due: u64,
+    pub(super) due: Due,
     /// The `size` and the `frame_bytes` of a new task's state. A retried dead letter has none.
     pub(super) sizes: Option<(u32, u64)>,
     /// Present if the task can be replaced.
@@ -106,8 +108,10 @@ impl Waiting {
 }
 
 impl GroupId {
-    pub(super) fn replaceable(self, update: &Update) -> Result<Option<Replaceable>> {
-        Ok(rows::get::<GroupRow>(update.map, &self.key(update, Table::Active))?.and_then(|row| row.waiting.replaceable))
+    /// Returns the number of the group's active tasks, and the task that a replacement may take the place of.
+    pub(super) fn activity(self, map: &dyn Map, channel: ChannelKey) -> Result<(u64, Option<Replaceable>)> {
+        let row = rows::get::<GroupRow>(map, &self.key_in(Key::table(channel, Table::Active)))?;
+        Ok(row.map_or((0, None), |row| (row.active.into(), row.waiting.replaceable)))
     }
 
     /// Notes that `new` has taken the place of the task with the offset `old`.
@@ -139,7 +143,9 @@ impl Queue {
         task: Joining,
     ) -> Result<Position> {
         let Joining { offset, due, sizes, identity } = task;
-        let Some(group) = group else { return Ok(self.waiting_position(update, due)) };
+        let Some(group) = group.filter(|_| !self.sharing.is_unordered) else {
+            return Ok(self.waiting_position(update, due));
+        };
         let new = || GroupRow { active: 0, waiting: Waiting { is_complete: true, ..Waiting::default() } };
         let mut row = rows::get(update.map, &group.key(update, Table::Active))?.unwrap_or_else(new);
         let is_blocked = row.active >= self.extra.options.group_limit.max(1);
@@ -150,7 +156,7 @@ impl Queue {
         let position = if is_blocked {
             self.sequence += 1;
             let sequence = self.sequence;
-            let known = if due <= update.now.time { Some(sequence).zip(sizes) } else { None };
+            let known = if update.is_due(due) { Some(sequence).zip(sizes) } else { None };
             row.waiting.push(Upcoming { offset, known });
             Position::Blocked { group, sequence, due }
         } else {
@@ -175,13 +181,14 @@ impl Queue {
         let key = state_key(update.channel, offset);
         let state = match known {
             Some((sequence, (size, frame_bytes))) => {
-                TaskState::new(size, frame_bytes, Position::Blocked { group, sequence, due: 0 }).in_group(Some(group))
+                TaskState::new(size, frame_bytes, Position::Blocked { group, sequence, due: Due(0) })
+                    .in_group(Some(group))
             }
             None => rows::require(update.map, &key)?,
         };
         let Position::Blocked { due, .. } = state.position else { return Err(rows::damaged(&key, "is not blocked")) };
         update.spend(1);
-        let position = self.waiting_position(update, due.max(update.now.time));
+        let position = self.waiting_position(update, if update.is_due(due) { update.due_now() } else { due });
         self.relink(update, offset, state, position)
     }
 }

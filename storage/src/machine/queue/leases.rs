@@ -13,7 +13,8 @@ use crate::machine::rows;
 use crate::machine::serials::{LEASES_RECOGNIZED, Serials};
 use crate::machine::sessions::Outcome;
 use crate::machine::update::{Update, step_rows};
-use crate::protocol::{ChannelKey, DeadReason, Failure, Lease, Refusal, Task, TaskResult, Written};
+use crate::machine::wall_clock::{Due, WallClock};
+use crate::protocol::{ChannelKey, DeadReason, Failure, Lease, Refusal, Task, TaskResult, Wait, Written};
 
 const BACKOFF_MAX_MS: u64 = 900_000;
 /// If the rate limit delays the next lease by more than this, the queue's timer is set. See `keep_time_for_rate`.
@@ -22,7 +23,7 @@ const UNTIMED_WAIT_MS: u64 = 10_000;
 /// A worker's report of a failed attempt.
 pub(in crate::machine) struct Nack {
     /// Replaces the backoff.
-    pub(in crate::machine) delay_ms: Option<u64>,
+    pub(in crate::machine) wait: Option<Wait>,
     pub(in crate::machine) is_dead: bool,
     pub(in crate::machine) error: Option<String>,
     pub(in crate::machine) failure: Failure,
@@ -89,7 +90,11 @@ impl Queue {
         }
     }
 
-    /// Leases the tasks that have been ready for longest.
+    pub(in crate::machine) fn is_alarm_due(&self, clock: &WallClock, time: u64) -> bool {
+        self.sharing.alarm > 0 && clock.log_time_of_wall(self.sharing.alarm) <= time.into()
+    }
+
+    /// Leases the first tasks of the ready index.
     pub(in crate::machine) fn lease(
         &mut self,
         update: &mut Update,
@@ -97,7 +102,9 @@ impl Queue {
         lease_ms: Option<u64>,
         worker: Option<&str>,
     ) -> Result<Vec<Task>> {
-        if update.timer.is_some_and(|timer| timer <= update.now) {
+        if update.timer.is_some_and(|timer| timer <= update.now)
+            || self.is_alarm_due(update.wall_clock, update.now.time)
+        {
             // The timer is behind, and tasks whose delay has ended may precede those in the ready index.
             update.budget = limit.min(step_rows() as u32) as usize;
             self.promote_delayed(update)?;
@@ -115,7 +122,7 @@ impl Queue {
         let offsets: Vec<u64> = ready.iter().map(|(_, row)| row.offset).collect();
         let bodies = read_bodies(update.map, update.channel, &offsets)?;
         let mut tasks = Vec::with_capacity(bodies.len());
-        for ((key, IndexRow { offset, never_leased }), (body, frame)) in ready.into_iter().zip(bodies) {
+        for ((key, IndexRow { offset, never_leased, .. }), (body, frame)) in ready.into_iter().zip(bodies) {
             let [time, sequence] = keys::suffix(&key);
             let earlier = if never_leased.is_some() || body.is_untouched_at(time, sequence) {
                 None
@@ -224,7 +231,7 @@ impl Queue {
         nack: Nack,
         room: ErrorRoom,
     ) -> Result<Outcome> {
-        let Nack { delay_ms, is_dead, error, failure: Failure { time, stack } } = nack;
+        let Nack { wait, is_dead, error, failure: Failure { time, stack } } = nack;
         self.change_valid(update, lease, |queue, update, state| {
             if error.is_some() || stack.is_some() {
                 let row = ErrorRow { error: error.unwrap_or_default(), stack };
@@ -234,7 +241,8 @@ impl Queue {
                 queue.count_failure(update, state);
                 Position::Dead { epoch: queue.dead_epoch, reason: DeadReason::Nack }
             } else {
-                queue.fail(update, state, DeadReason::Nack, update.now.time, delay_ms)
+                let due = wait.map(|wait| update.wall_clock.due(wait, time.unwrap_or(0), update.now.time));
+                queue.fail(update, state, DeadReason::Nack, update.now.time, due)
             };
             state.failed_at = time;
             Ok(position)
@@ -242,15 +250,10 @@ impl Queue {
     }
 
     /// Ends a lease without using an attempt.
-    pub(in crate::machine) fn give_back(
-        &mut self,
-        update: &mut Update,
-        lease: Lease,
-        delay_ms: u64,
-    ) -> Result<Outcome> {
+    pub(in crate::machine) fn give_back(&mut self, update: &mut Update, lease: Lease, due: Due) -> Result<Outcome> {
         self.change_valid(update, lease, |queue, update, state| {
             state.attempts = state.attempts.saturating_sub(1);
-            Ok(queue.waiting_position(update, after(update.now.time, delay_ms)))
+            Ok(queue.waiting_position(update, due))
         })
     }
 
@@ -305,14 +308,14 @@ impl Queue {
         state.failed_at = None;
     }
 
-    /// Counts an attempt that failed at `time`, and returns where its task goes.
+    /// Counts an attempt that failed at `time`, and returns where its task goes. `due` replaces the backoff.
     fn fail(
         &mut self,
         update: &Update,
         state: &mut TaskState,
         reason: DeadReason,
         time: u64,
-        delay_ms: Option<u64>,
+        due: Option<Due>,
     ) -> Position {
         self.count_failure(update, state);
         if self.attempts_max.is_some_and(|attempts_max| state.attempts >= attempts_max) {
@@ -320,7 +323,7 @@ impl Queue {
         }
         let factor = 2u64.saturating_pow(state.attempts.saturating_sub(1));
         let backoff_ms = self.backoff_ms.saturating_mul(factor).min(BACKOFF_MAX_MS);
-        self.waiting_position(update, after(time, delay_ms.unwrap_or(backoff_ms)))
+        self.waiting_position(update, due.unwrap_or(update.wall_clock.due_at(after(time, backoff_ms))))
     }
 
     pub(super) fn expire_leases(&mut self, update: &mut Update) -> Result<()> {

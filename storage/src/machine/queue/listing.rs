@@ -5,7 +5,8 @@ use std::ops::Range;
 
 use super::dead::Sweep;
 use super::errors::{ErrorRow, error_key};
-use super::rows::{Body, GroupId, LeaseStart, Position, TaskState, find_body, read_body, state_key};
+use super::rows::{Body, GroupId, IndexRow, LeaseStart, Position, TaskState, find_body, read_body, state_key};
+use super::unordered;
 use crate::machine::clock::Moment;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
@@ -13,6 +14,7 @@ use crate::machine::map::{Direction, Map, Result};
 use crate::machine::page::page_bytes;
 use crate::machine::rows;
 use crate::machine::update::step_rows;
+use crate::machine::wall_clock::{Deadline, Due, WallClock};
 use crate::protocol::{
     Blob, ChannelKey, Cursor, Execution, Failure, ListPosition, QueueStats, TaskInfo, TaskList, TaskStatus,
 };
@@ -22,6 +24,7 @@ pub(in crate::machine) struct TaskReader<'a> {
     pub(in crate::machine) channel: ChannelKey,
     pub(in crate::machine) queue: Queue,
     pub(in crate::machine) now: Moment,
+    pub(in crate::machine) clock: &'a WallClock,
 }
 
 /// The tasks that a listing or a bulk operation applies to.
@@ -86,10 +89,11 @@ impl TaskReader<'_> {
     /// Returns the next rows of a list's index. Only the blocked index is ordered by group, so the others also return the rows of
     /// other groups. See [`TaskReader::is_selected`].
     pub(super) fn index(&self, selection: Selection, after: Option<ListPosition>, limit: usize) -> Result<Vec<Listed>> {
+        let mut range = self.range(selection, after);
         if let (TaskList::Ready | TaskList::Delayed | TaskList::Leased, Some(group)) = (selection.list, selection.group)
-            && self.map.get(&group.key_in(self.key(Table::Active)))?.is_none()
         {
-            return Ok(Vec::new());
+            let Some(narrowed) = self.narrow(range, selection.list, group)? else { return Ok(Vec::new()) };
+            range = narrowed;
         }
         let listed = |(key, offset): (Vec<u8>, u64)| {
             let [first, second, third] = keys::suffix(&key);
@@ -100,7 +104,31 @@ impl TaskReader<'_> {
             };
             Listed { position: ListPosition(position), offset }
         };
-        Ok(rows::first(self.map, &self.range(selection, after), limit)?.into_iter().map(listed).collect())
+        Ok(rows::first(self.map, &range, limit)?.into_iter().map(listed).collect())
+    }
+
+    /// Returns the part of an index's range that can have tasks of a group. That is one row if the group is just a timer, so cancelling
+    /// it does not examine all others.
+    fn narrow(&self, range: Range<Key>, list: TaskList, group: GroupId) -> Result<Option<Range<Key>>> {
+        let (count_max, replaceable) = if self.queue.sharing.is_unordered {
+            let row = unordered::GroupRow::read(self.map, self.channel, group)?;
+            (row.len_of(list), row.replaceable)
+        } else {
+            group.activity(self.map, self.channel)?
+        };
+        let only = replaceable.filter(|_| count_max == 1 && self.clock.has_format_7());
+        if let Some(task) = only
+            && let Some(TaskState { position, .. }) = rows::get(self.map, &state_key(self.channel, task.offset))?
+        {
+            let key = position.key(self.channel, task.offset);
+            if range.contains(&key) {
+                return Ok(Some(key.all()));
+            }
+            if position.is_active() && !self.queue.sharing.is_unordered {
+                return Ok(None);
+            }
+        }
+        Ok((count_max > 0).then_some(range))
     }
 
     /// Returns whether a row of [`TaskReader::index`] belongs to the selected group, without reading the task's body.
@@ -117,7 +145,7 @@ impl TaskReader<'_> {
         let (key, ListPosition([time, sequence, _])) = (state_key(self.channel, row.offset), row.position);
         let position = match list {
             TaskList::Ready => Position::Ready { time, sequence },
-            TaskList::Delayed => Position::Delayed { time, sequence },
+            TaskList::Delayed => Position::Delayed { due: Due(time), sequence },
             _ => return rows::require(self.map, &key),
         };
         Ok(rows::get(self.map, &key)?.unwrap_or(TaskState::new(body.size, frame.0.len() as u64, position)))
@@ -152,7 +180,7 @@ impl TaskReader<'_> {
             None => self.search_indexes(offset)?,
         };
         let is_delayed = self.map.get(&self.key(Table::Delayed).with(time).with(sequence))?.is_some();
-        Ok(if is_delayed { Position::Delayed { time, sequence } } else { Position::Ready { time, sequence } })
+        Ok(if is_delayed { Position::Delayed { due: Due(time), sequence } } else { Position::Ready { time, sequence } })
     }
 
     /// A task that was added before the store had a lease key does not store its position, so this may read both indexes to their end.
@@ -174,7 +202,10 @@ impl TaskReader<'_> {
         let until = |time: u64| time.saturating_sub(self.now.time);
         let status = match state.position {
             Position::Ready { .. } => TaskStatus::Ready,
-            Position::Delayed { time, .. } => TaskStatus::Delayed { remaining_ms: until(time) },
+            Position::Delayed { due, .. } => match self.clock.deadline(due) {
+                Deadline::Log(time) => TaskStatus::Delayed { remaining_ms: until(time) },
+                Deadline::Wall(time) => TaskStatus::DelayedUntil(time),
+            },
             Position::Leased { deadline } => TaskStatus::Leased { remaining_ms: until(deadline.time) },
             Position::Blocked { .. } => TaskStatus::Blocked,
             Position::Dead { epoch, reason } if epoch == self.queue.dead_epoch => TaskStatus::Dead(reason),
@@ -235,8 +266,12 @@ impl TaskReader<'_> {
     }
 
     pub(in crate::machine) fn stats(&self) -> Result<QueueStats> {
-        let next = self.index(TaskList::Ready.into(), None, usize::from(self.queue.counts.ready > 0))?.pop();
-        let age = |Listed { position: ListPosition([time, ..]), .. }| self.now.time.saturating_sub(time);
+        let next =
+            rows::first(self.map, &self.key(Table::Ready).all(), usize::from(self.queue.counts.ready > 0))?.pop();
+        let age = |(key, row): (Vec<u8>, IndexRow)| {
+            let [time, _] = keys::suffix(&key);
+            self.now.time.saturating_sub(row.ready_at.unwrap_or(time))
+        };
         Ok(QueueStats {
             counts: self.queue.counts,
             blocked: self.queue.extra.blocked,

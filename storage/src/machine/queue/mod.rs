@@ -1,19 +1,22 @@
 //! Work queues.
 //!
 //! A task has a body, which never changes, and a row in exactly one of five indexes: ready, delayed, leased, blocked or dead. From its
-//! first lease on, or if it belongs to a group, it also has a state, which names that row.
+//! first lease on, or if it belongs to a group or to an unordered queue, it also has a state, which names that row.
 
 mod cancel;
 mod dead;
 mod errors;
 mod finished;
+mod group_sizes;
 mod groups;
 mod leases;
 mod listing;
+mod pauses;
 mod replace;
 mod reports;
 mod rows;
 mod schedules;
+mod unordered;
 mod waiting;
 
 pub(super) use dead::{Sweep, list_dead};
@@ -22,7 +25,9 @@ pub(super) use leases::Nack;
 pub(crate) use listing::Selection;
 pub(super) use listing::TaskReader;
 pub(super) use reports::{find_unreported, index_unreported};
-pub(super) use schedules::{AddedRun, NamedRow, ScheduleImport, ScheduleRow};
+pub(crate) use schedules::stored::disable_schedules;
+pub(super) use schedules::{AddedRun, NamedRow, ScheduleImport, ScheduleRow, stored as stored_schedules};
+pub(super) use waiting::TaskParts;
 
 use super::header::Queue;
 use super::map::Result;
@@ -33,6 +38,8 @@ impl Queue {
     pub(super) fn on_timer(&mut self, update: &mut Update) -> Result<()> {
         self.expire_leases(update)?;
         self.promote_delayed(update)?;
+        self.end_pause_if_due(update);
+        self.count_older_tasks(update)?;
         self.keep_time_for_rate(update);
         self.continue_sweeps(update)?;
         self.expire_records(update)

@@ -1,12 +1,16 @@
 //! Debouncing in a work queue: a new task replaces the last one of its group, if that one has never been leased and has the same *identity*
-//! (a digest of the task's name and user).
+//! (a digest of the task's name and user). A *timer*, which is a task with a due time of its own, also replaces one that waits again after
+//! a lease.
 
 use super::groups::Replaceable;
 use super::rows::{End, GroupId, Position, TaskState, state_key};
+use super::unordered;
 use crate::machine::header::Queue;
 use crate::machine::map::Result;
 use crate::machine::rows;
 use crate::machine::update::Update;
+use crate::machine::wall_clock::Due;
+use crate::protocol::{Terms, Wait};
 
 /// A task that a new one would replace.
 pub(super) struct Replaced {
@@ -16,15 +20,20 @@ pub(super) struct Replaced {
 }
 
 impl Queue {
-    /// Returns the last task that has joined a group, if it was added with this identity and has never been leased.
+    /// Returns the last task that has joined a group, if a task with these terms replaces it.
     pub(super) fn find_replaced(
         &self,
         update: &Update,
         group: Option<GroupId>,
-        identity: Option<u128>,
+        Terms { wait, identity }: Terms,
     ) -> Result<Option<Replaced>> {
         let (Some(group), Some(identity)) = (group, identity) else { return Ok(None) };
-        let Some(task) = group.replaceable(update)? else { return Ok(None) };
+        let replaceable = if self.sharing.is_unordered {
+            unordered::GroupRow::read(update.map, update.channel, group)?.replaceable
+        } else {
+            group.activity(update.map, update.channel)?.1
+        };
+        let Some(task) = replaceable else { return Ok(None) };
 
         // Version 0.5 may have restored a backup, and added tasks without updating the group's row. It also
         // dropped the totals, so the row is trusted only if its task is among the newest ones, which the totals have counted.
@@ -33,8 +42,11 @@ impl Queue {
             return Ok(None);
         }
 
+        let is_waiting = |state: TaskState| !matches!(state.position, Position::Leased { .. } | Position::Dead { .. });
         match rows::get::<TaskState>(update.map, &state_key(update.channel, task.offset))? {
-            Some(state) if state.leases == 0 => Ok(Some(Replaced { group, task, state })),
+            Some(state) if state.leases == 0 || wait.until().is_some() && is_waiting(state) => {
+                Ok(Some(Replaced { group, task, state }))
+            }
             // The task is gone, or a worker has already received it.
             _ => Ok(None),
         }
@@ -42,18 +54,31 @@ impl Queue {
 
     /// Deletes `old`, and returns the position of the new task, which has `offset` and is due at `due`.
     ///
-    /// The new task gets the earlier of the two due times, so continuous replacements cannot postpone it.
-    pub(super) fn replace(&mut self, update: &mut Update, old: Replaced, offset: u64, due: u64) -> Result<Position> {
+    /// A timer keeps its own due time. Any other task gets the earlier of the two, so continuous replacements cannot postpone it.
+    pub(super) fn replace(
+        &mut self,
+        update: &mut Update,
+        old: Replaced,
+        offset: u64,
+        (wait, due): (Wait, Due),
+    ) -> Result<Position> {
         self.remove_rows(update, old.task.offset, old.state, End::Replaced)?;
-        old.group.on_replaced(update, old.task.offset, Replaceable { offset, ..old.task })?;
-
-        Ok(match old.state.position {
-            Position::Blocked { group, sequence, due: old_due } => {
-                Position::Blocked { group, sequence, due: due.min(old_due) }
+        let is_timer = wait.until().is_some();
+        let wins = |old_due| is_timer || update.wall_clock.log_time(due) < update.wall_clock.log_time(old_due);
+        let position = match old.state.position {
+            Position::Blocked { group, sequence, due: old_due } if !self.sharing.is_unordered => {
+                Position::Blocked { group, sequence, due: if wins(old_due) { due } else { old_due } }
             }
-            Position::Delayed { time: old_due, .. } if due < old_due => self.waiting_position(update, due),
-            // The old task is ready, or is due no later than the new one.
+            Position::Delayed { due: old_due, .. } if wins(old_due) => self.waiting_position(update, due),
+            _ if is_timer && !update.is_due(due) => self.waiting_position(update, due),
+            // The old task is due already, or no later than the new one.
             position => position,
-        })
+        };
+
+        let new = Replaceable { offset, ..old.task };
+        if self.sharing.is_unordered {
+            return self.take_turn(update, &old.state, Some(old.state.position), position, Some(new));
+        }
+        old.group.on_replaced(update, old.task.offset, new).map(|()| position)
     }
 }

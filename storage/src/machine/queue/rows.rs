@@ -14,6 +14,7 @@ use crate::machine::map::{Direction, Map, Result};
 use crate::machine::page::page_bytes;
 use crate::machine::rows;
 use crate::machine::update::Update;
+use crate::machine::wall_clock::{Deadline, Due};
 use crate::protocol::{Blob, ChannelKey, DeadReason, TaskResult};
 
 /// The bytes that a task counts against the storage limits, in addition to its frame.
@@ -39,7 +40,8 @@ pub(super) struct Body {
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct LongBody {
-    /// The time and the sequence number in the task's first index row. They locate a task that has no state.
+    /// The time and the sequence number in the task's first index row. They locate a task that has no state. From format 7 on,
+    /// both are 0 if a task without a group has a state from the start.
     pub(super) first_position: (u64, u64),
     pub(super) group: Option<String>,
 }
@@ -86,6 +88,18 @@ pub(super) struct TaskState {
     /// When the last failed attempt was nacked, in milliseconds since 1970. [`TaskState::put`] stores it.
     #[serde(skip_serializing, deserialize_with = "rows::trailing")]
     pub(super) failed_at: Option<u64>,
+    /// Stored like `extra`.
+    #[serde(skip_serializing, deserialize_with = "rows::trailing_or_default")]
+    pub(super) membership: Membership,
+}
+
+/// The part of a task's state that format 7 has added.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(super) struct Membership {
+    /// In an unordered queue: whether the task was added as a replacement, and so must not run beside another one of its group.
+    pub(super) is_exclusive: bool,
+    /// The group whose size a task without a group counts towards.
+    pub(super) owner: Option<GroupId>,
 }
 
 /// The part of a task's state that format 1 lacks.
@@ -110,6 +124,7 @@ impl TaskState {
             plain_leases: None,
             extra: TaskExtra::default(),
             failed_at: None,
+            membership: Membership::default(),
         }
     }
 
@@ -119,20 +134,27 @@ impl TaskState {
 
     pub(super) fn put(self, update: &mut Update, offset: u64) -> Result<()> {
         let key = state_key(update.channel, offset);
-        if self.extra == TaskExtra::default() && self.failed_at.is_none() {
+        let has_membership = self.membership != Membership::default();
+        if self.extra == TaskExtra::default() && self.failed_at.is_none() && !has_membership {
             return update.put(&key, &self);
         }
         // An optional field can be omitted only if nothing follows it.
         let start = (TaskState { plain_leases: None, ..self }, self.plain_leases, Some(self.extra));
+        if has_membership {
+            return update.put(&key, &(start, self.failed_at, Some(self.membership)));
+        }
         if self.failed_at.is_some() { update.put(&key, &(start, self.failed_at)) } else { update.put(&key, &start) }
     }
 }
 
 /// The first 128 bits of the SHA-256 digest of a group's name.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct GroupId([u64; 2]);
 
 impl GroupId {
+    /// In an unordered queue, the tasks without a group take their turns as this one.
+    pub(super) const NONE: GroupId = GroupId([0; 2]);
+
     pub(super) fn of(name: &str) -> Self {
         let digest = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
         let [high, low, _, _] = keys::suffix(digest.as_ref());
@@ -166,6 +188,9 @@ pub(super) struct IndexRow {
     /// From format 4 on, present if a ready task has never been leased. Its state then follows from its body, and need not be read.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "rows::trailing")]
     pub(super) never_leased: Option<()>,
+    /// In an unordered queue, the log time at which a ready task became ready. [`Queue::link_with_state`] stores it.
+    #[serde(skip_serializing, deserialize_with = "rows::trailing")]
+    pub(super) ready_at: Option<u64>,
 }
 
 /// The value of a row in the leased or the dead index. It can also be read as just the offset. `S` is a string.
@@ -195,14 +220,15 @@ impl LeaseStart {
 }
 
 /// A task's row in an index.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Position {
+    /// `time` is the log time at which the task became ready. In an unordered queue, it is the task's round.
     Ready {
         time: u64,
         sequence: u64,
     },
     Delayed {
-        time: u64,
+        due: Due,
         sequence: u64,
     },
     Leased {
@@ -216,13 +242,13 @@ pub(super) enum Position {
     Blocked {
         group: GroupId,
         sequence: u64,
-        due: u64,
+        due: Due,
     },
 }
 
 impl Position {
     /// Whether the task takes up one of its group's places.
-    fn is_active(self) -> bool {
+    pub(super) fn is_active(self) -> bool {
         matches!(self, Position::Ready { .. } | Position::Delayed { .. } | Position::Leased { .. })
     }
 
@@ -236,10 +262,10 @@ impl Position {
         }
     }
 
-    fn key(self, channel: ChannelKey, offset: u64) -> Key {
+    pub(super) fn key(self, channel: ChannelKey, offset: u64) -> Key {
         let index = Key::table(channel, self.table());
         match self {
-            Position::Ready { time, sequence } | Position::Delayed { time, sequence } => {
+            Position::Ready { time, sequence } | Position::Delayed { due: Due(time), sequence } => {
                 index.with(time).with(sequence)
             }
             Position::Leased { deadline } => index.with(deadline.generation).with(deadline.time).with(offset),
@@ -357,13 +383,19 @@ impl Queue {
 
     /// Adds a task without a state to an index.
     pub(super) fn link(&mut self, update: &mut Update, offset: u64, position: Position) -> Result<()> {
-        self.put_index_row(update, offset, IndexRow { offset, never_leased: None }, position)
+        self.put_index_row(update, offset, IndexRow { offset, never_leased: None, ready_at: None }, position)
     }
 
     /// Adds a task to the index that its state names, and stores the state.
     pub(super) fn link_with_state(&mut self, update: &mut Update, offset: u64, state: TaskState) -> Result<()> {
-        let is_new = update.has_format_4 && state.leases == 0 && matches!(state.position, Position::Ready { .. });
-        self.put_index_row(update, offset, IndexRow { offset, never_leased: is_new.then_some(()) }, state.position)?;
+        let is_ready = matches!(state.position, Position::Ready { .. });
+        let is_new = update.has_format_4 && state.leases == 0 && is_ready && state.membership == Membership::default();
+        let never_leased = is_new.then_some(());
+        if is_ready && self.sharing.is_unordered {
+            self.put_index_row(update, offset, (offset, never_leased, Some(update.now.time)), state.position)?;
+        } else {
+            self.put_index_row(update, offset, IndexRow { offset, never_leased, ready_at: None }, state.position)?;
+        }
         state.put(update, offset)
     }
 
@@ -378,7 +410,7 @@ impl Queue {
             *count += 1;
         }
         match position {
-            Position::Delayed { time, .. } => update.wake_at(time),
+            Position::Delayed { due, .. } => self.wake_when(update, due),
             Position::Leased { deadline } => update.wake_at(deadline.time),
             Position::Dead { .. } => {
                 self.controls.totals.dead += u64::from(update.has_format_4);
@@ -418,15 +450,17 @@ impl Queue {
             self.relink_with_start(update, offset, state, to, start)?;
         } else {
             self.unlink(update, offset, state.position)?;
-            self.link_with_state(update, offset, TaskState { position: to, ..state })?;
+            let position = self.on_moved(update, &state, to)?;
+            self.link_with_state(update, offset, TaskState { position, ..state })?;
         }
         match state.extra.group {
+            _ if self.sharing.is_unordered => Ok(()),
             Some(group) if state.position.is_active() && !to.is_active() => self.leave_group(update, group),
             _ => Ok(()),
         }
     }
 
-    /// Moves a task to the leased or the dead index, and stores its state. Unlike [`Queue::relink`], it frees no place in its group.
+    /// Moves a task to the leased or the dead index, and stores its state. Unlike [`Queue::relink`], it frees no place in an ordered group.
     pub(super) fn relink_with_start(
         &mut self,
         update: &mut Update,
@@ -436,6 +470,7 @@ impl Queue {
         start: Option<LeaseStart<impl Serialize>>,
     ) -> Result<()> {
         self.unlink(update, offset, state.position)?;
+        self.on_moved(update, &state, to)?;
         self.put_index_row(update, offset, LeasedRow { offset, start }, to)?;
         TaskState { position: to, ..state }.put(update, offset)
     }
@@ -452,6 +487,7 @@ impl Queue {
             self.record(update, offset, state, end)?;
         }
         self.unlink(update, offset, state.position)?;
+        self.uncount(update, offset, &state)?;
         self.remove_error(update, offset, &mut state)?;
         update.map.remove(&state_key(update.channel, offset))?;
         update.map.remove(&body_key(update.channel, offset))?;
@@ -468,6 +504,7 @@ impl Queue {
             self.extra.numbers_leases = false;
         }
         match state.extra.group {
+            _ if self.sharing.is_unordered => self.leave_turns(update, &state),
             Some(group) if state.position.is_active() => self.leave_group(update, group),
             Some(group) if matches!(state.position, Position::Blocked { .. }) => {
                 group.on_blocked_deleted(update, offset)
@@ -476,10 +513,27 @@ impl Queue {
         }
     }
 
-    /// Returns the position of a task that is ready from `time` on.
-    pub(super) fn waiting_position(&mut self, update: &Update, time: u64) -> Position {
+    /// Returns the position of a task that is ready from `due` on.
+    pub(super) fn waiting_position(&mut self, update: &Update, due: Due) -> Position {
         self.sequence += 1;
         let sequence = self.sequence;
-        if time <= update.now.time { Position::Ready { time, sequence } } else { Position::Delayed { time, sequence } }
+        if update.is_due(due) {
+            Position::Ready { time: update.wall_clock.ended_at(due), sequence }
+        } else {
+            Position::Delayed { due, sequence }
+        }
+    }
+
+    /// Makes the queue's timer or its alarm fire no later than `due`.
+    pub(super) fn wake_when(&mut self, update: &mut Update, due: Due) {
+        match update.wall_clock.deadline(due) {
+            Deadline::Wall(time) if !update.is_due(due) => {
+                let alarm = &mut self.sharing.alarm;
+                *alarm = if *alarm == 0 { time } else { time.min(*alarm) };
+            }
+            // Unfinished work queues behind that of other channels.
+            Deadline::Wall(_) => update.wake_at(update.now.time),
+            Deadline::Log(time) => update.wake_at(time),
+        }
     }
 }

@@ -1,15 +1,28 @@
 //! Adds tasks to a work queue within its limits, and makes delayed tasks ready when they are due.
 
-use super::groups::{Joining, group_charge};
-use super::rows::{Body, GroupId, LongBody, Position, TASK_CHARGE, TaskState, state_key};
-use crate::machine::clock::after;
+use super::groups::{Joining, Replaceable, group_charge};
+use super::rows::{Body, GroupId, LongBody, Membership, Position, TASK_CHARGE, TaskState, read_body, state_key};
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Table};
 use crate::machine::map::Result;
 use crate::machine::rows;
 use crate::machine::sessions::Outcome;
-use crate::machine::update::Update;
-use crate::protocol::{Append, Cursor, GroupRun, Message, Refusal, TaskTerms, Written};
+use crate::machine::update::{Update, effort};
+use crate::machine::wall_clock::Due;
+use crate::protocol::{Append, Cursor, GroupRun, Message, Refusal, Terms, Written};
+
+/// The options of the tasks in one append.
+#[derive(Clone, Copy, Default)]
+pub(in crate::machine) struct TaskParts<'a> {
+    pub(in crate::machine) groups: &'a [GroupRun],
+    /// The terms of all tasks, unless `terms` has those of each.
+    pub(in crate::machine) common: Terms,
+    pub(in crate::machine) terms: &'a [Terms],
+    /// The group whose size the tasks without one count towards.
+    pub(in crate::machine) owner: Option<&'a str>,
+    /// Whether the task is the run of a schedule, which the size of its group does not limit.
+    pub(in crate::machine) is_run: bool,
+}
 
 impl Queue {
     /// Returns how many bytes these tasks would count against the storage limits, or why the queue cannot take them.
@@ -17,19 +30,18 @@ impl Queue {
         &self,
         update: &Update,
         tasks: &[Message],
-        groups: &[GroupRun],
-        identity: Option<u128>,
+        TaskParts { groups, common, owner, is_run, .. }: TaskParts,
     ) -> Result<std::result::Result<u64, Refusal>> {
         if tasks.iter().any(|task| u64::from(task.size) > self.bytes_max) {
             return Ok(Err(Refusal::TooLarge));
         }
         let bytes = |tasks: &[Message]| tasks.iter().map(|task| u64::from(task.size)).sum::<u64>();
         let frames = |tasks: &[Message]| tasks.iter().map(|task| task.frame.0.len() as u64).sum::<u64>();
-        let (tasks, group_charges) = if identity.is_some() {
+        let (tasks, group_charges) = if common.identity.is_some() {
             // Each task replaces the one before it.
             let last = tasks.last().map(std::slice::from_ref).unwrap_or_default();
             let group = GroupRun::expand(groups).next().flatten();
-            if let Some(old) = self.find_replaced(update, group.map(GroupId::of), identity)? {
+            if let Some(old) = self.find_replaced(update, group.map(GroupId::of), common)? {
                 let growth = bytes(last).saturating_sub(old.state.size.into());
                 let charge = (frames(last) + group_charge(group)).saturating_sub(old.state.frame_bytes);
                 return Ok(if growth > self.bytes_max.saturating_sub(self.bytes) {
@@ -42,6 +54,10 @@ impl Queue {
         } else {
             (tasks, groups.iter().map(|run| u64::from(run.count) * group_charge(run.group.as_deref())).sum())
         };
+        let counted = GroupRun::expand(groups).take(tasks.len()).filter_map(|group| group.or(owner));
+        if !is_run && !self.groups_have_room(update, counted)? {
+            return Ok(Err(Refusal::TaskGroupFull));
+        }
         let count = tasks.len() as u64;
         if self.size + count > self.size_max || self.bytes + bytes(tasks) > self.bytes_max {
             return Ok(Err(Refusal::QueueFull));
@@ -49,16 +65,13 @@ impl Queue {
         Ok(Ok(count * TASK_CHARGE + frames(tasks) + group_charges))
     }
 
-    pub(in crate::machine) fn append(
-        &mut self,
-        update: &mut Update,
-        append: &Append,
-        groups: &[GroupRun],
-        terms: impl Iterator<Item = TaskTerms>,
-    ) -> Result<()> {
-        let tasks = append.messages.iter().zip(GroupRun::expand(groups)).zip(terms);
-        for ((Message { size, frame }, name), TaskTerms { delay_ms, identity }) in tasks {
-            let due = after(update.now.time, delay_ms);
+    pub(in crate::machine) fn append(&mut self, update: &mut Update, append: &Append, parts: TaskParts) -> Result<()> {
+        let terms = parts.terms.iter().copied().chain(std::iter::repeat(parts.common));
+        let (owner, is_unordered) = (parts.owner.map(GroupId::of), self.sharing.is_unordered);
+        for ((Message { size, frame }, name), terms) in
+            append.messages.iter().zip(GroupRun::expand(parts.groups)).zip(terms)
+        {
+            let due = update.wall_clock.due(terms.wait, append.time, update.now.time);
             self.last += 1;
             self.controls.totals.added += u64::from(update.has_format_4);
             self.size += 1;
@@ -66,24 +79,42 @@ impl Queue {
             self.frame_max = self.frame_max.max(frame.0.len() as u64);
             let (frame_bytes, group) = (frame.0.len() as u64 + group_charge(name), name.map(GroupId::of));
             update.charged += TASK_CHARGE + frame_bytes;
-            let position = match self.find_replaced(update, group, identity)? {
-                Some(old) => self.replace(update, old, self.last, due)?,
-                None => {
-                    let task = Joining { offset: self.last, due, sizes: Some((*size, frame_bytes)), identity };
-                    self.join_group(update, group, task)?
+
+            let (offset, identity) = (self.last, terms.identity);
+            let is_exclusive = is_unordered && identity.is_some();
+            let membership = Membership { is_exclusive, owner: owner.filter(|_| group.is_none()) };
+            let state_at =
+                |position| TaskState { membership, ..TaskState::new(*size, frame_bytes, position) }.in_group(group);
+            let position = match self.find_replaced(update, group, terms)? {
+                Some(old) => self.replace(update, old, offset, (terms.wait, due))?,
+                None if is_unordered => {
+                    let wanted = self.waiting_position(update, due);
+                    let replaceable = identity.map(|identity| Replaceable { offset, identity });
+                    self.take_turn(update, &state_at(wanted), None, wanted, replaceable)?
                 }
+                None => self.join_group(
+                    update,
+                    group,
+                    Joining { offset, due, sizes: Some((*size, frame_bytes)), identity },
+                )?,
+            };
+
+            let has_state = group.is_some() || is_unordered || membership.owner.is_some();
+            let first_position = match position {
+                Position::Ready { time, sequence } if !has_state => (time, sequence),
+                _ if has_state && update.wall_clock.has_format_7() => (0, 0),
+                _ => (due.0, self.sequence),
             };
             // `serials` is set once the store has a lease key, which shows that every replica can read a `LongBody`.
-            let long = (update.serials.is_some() || group.is_some())
-                .then(|| LongBody { first_position: (due, self.sequence), group: name.map(str::to_owned) });
-            Body { size: *size, time: append.time, long }.put(update, self.last, &frame.0)?;
-            match group {
-                Some(_) => self.link_with_state(
-                    update,
-                    self.last,
-                    TaskState::new(*size, frame_bytes, position).in_group(group),
-                )?,
-                None => self.link(update, self.last, position)?,
+            let long = (update.serials.is_some() || has_state)
+                .then(|| LongBody { first_position, group: name.map(str::to_owned) });
+            Body { size: *size, time: append.time, long }.put(update, offset, &frame.0)?;
+            if has_state {
+                let state = state_at(position);
+                self.count_new(update, offset, &state)?;
+                self.link_with_state(update, offset, state)?;
+            } else {
+                self.link(update, offset, position)?;
             }
         }
         Ok(())
@@ -93,8 +124,8 @@ impl Queue {
     pub(in crate::machine) fn run_now(&mut self, update: &mut Update, task: Cursor) -> Result<Outcome> {
         let Some(state) = self.find_state(update, task)? else { return Ok(Err(Refusal::NoTask)) };
         let position = match state.position {
-            Position::Blocked { group, sequence, .. } => Position::Blocked { group, sequence, due: update.now.time },
-            Position::Delayed { .. } => self.waiting_position(update, update.now.time),
+            Position::Blocked { group, sequence, .. } => Position::Blocked { group, sequence, due: update.due_now() },
+            Position::Delayed { .. } => self.waiting_position(update, update.due_now()),
             Position::Ready { .. } => return Ok(Ok(Written::Done)),
             // A retry of all dead letters is about to reach it.
             Position::Dead { epoch, .. } if epoch != self.dead_epoch => return Ok(Ok(Written::Done)),
@@ -106,24 +137,68 @@ impl Queue {
 
     /// Moves the tasks whose delay has ended to the ready index, where they are ordered by that end.
     pub(super) fn promote_delayed(&mut self, update: &mut Update) -> Result<()> {
-        while self.counts.delayed > 0 {
-            let Some((key, offset)) = rows::first(update.map, &update.key(Table::Delayed).all(), 1)?.pop() else {
-                break;
-            };
-            let [time, sequence] = keys::suffix(&key);
-            if time > update.now.time || update.budget == 0 {
-                update.wake_at(time);
-                break;
-            }
+        // The first delayed task on each clock.
+        let mut heads: Vec<DelayedRow> = Vec::new();
+        let mut from = Some(Due(0)).filter(|_| self.counts.delayed > 0);
+        while let Some(head) = from.map_or(Ok(None), |from| first_delayed(update, from))? {
+            heads.push(head);
+            from = head.due.next_clock().filter(|_| update.wall_clock.has_format_7());
+        }
+
+        let order = |update: &Update, head: &DelayedRow| (update.wall_clock.log_time(head.due), head.sequence);
+        while let Some(head) = heads.iter().copied().min_by_key(|head| order(update, head))
+            && update.is_due(head.due)
+            && update.budget > 0
+        {
             update.spend(1);
-            let ready = Position::Ready { time, sequence };
-            if let Some(state) = rows::get::<TaskState>(update.map, &state_key(update.channel, offset))? {
-                self.relink(update, offset, state, ready)?;
-            } else {
-                self.unlink(update, offset, Position::Delayed { time, sequence })?;
-                self.link(update, offset, ready)?;
-            }
+            self.promote(update, head)?;
+            heads.retain(|other| other.offset != head.offset);
+            let next = if self.counts.delayed > 0 { first_delayed(update, head.due)? } else { None };
+            heads.extend(next.filter(|next| heads.iter().all(|other| other.offset != next.offset)));
+        }
+        for head in heads {
+            self.wake_when(update, head.due);
         }
         Ok(())
     }
+
+    fn promote(&mut self, update: &mut Update, DelayedRow { due, sequence, offset }: DelayedRow) -> Result<()> {
+        let (delayed, state) =
+            (Position::Delayed { due, sequence }, rows::get(update.map, &state_key(update.channel, offset))?);
+        if !update.wall_clock.has_format_7() {
+            let ready = Position::Ready { time: due.0, sequence };
+            return match state {
+                Some(state) => self.relink(update, offset, state, ready),
+                None => self.unlink(update, offset, delayed).and_then(|()| self.link(update, offset, ready)),
+            };
+        }
+        // The task gets another key than its body names, so it needs a state.
+        let state = match state {
+            Some(state) => state,
+            None => {
+                let (body, frame) = read_body(update.map, update.channel, offset)?;
+                update.spend(effort(frame.0.len()) - 1);
+                TaskState::new(body.size, frame.0.len() as u64, delayed)
+            }
+        };
+        let ready = self.waiting_position(update, due);
+        self.relink(update, offset, state, ready)
+    }
+}
+
+/// A row of the delayed index.
+#[derive(Clone, Copy)]
+struct DelayedRow {
+    due: Due,
+    sequence: u64,
+    offset: u64,
+}
+
+fn first_delayed(update: &Update, Due(from): Due) -> Result<Option<DelayedRow>> {
+    let index = update.key(Table::Delayed);
+    let first = rows::first(update.map, &(index.clone().with(from)..index.all().end), 1)?.pop();
+    Ok(first.map(|(key, offset)| {
+        let [due, sequence] = keys::suffix(&key);
+        DelayedRow { due: Due(due), sequence, offset }
+    }))
 }

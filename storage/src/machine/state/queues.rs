@@ -10,6 +10,7 @@ use crate::machine::entry::Effect;
 use crate::machine::header::{Content, Queue, QueueControls};
 use crate::machine::map::{Map, Result};
 use crate::machine::queue::{self, Selection, TaskReader};
+use crate::machine::wall_clock::Deadline;
 use crate::protocol::{
     ChannelKey, Cursor, DeadLetter, Lease, ListPosition, QueueActivity, QueueStats, Refusal, Task, TaskInfo, TaskList,
     TaskResult,
@@ -105,7 +106,8 @@ impl Machine {
             allowance: queue.allowance(time),
             held_until: if ready > 0 { queue.controls.throttle.next_lease(time) } else { None },
             frame_max: queue.frame_max,
-            is_due: header.timer.is_some_and(|timer| timer <= self.now.at(time)),
+            is_due: header.timer.is_some_and(|timer| timer <= self.now.at(time))
+                || queue.is_alarm_due(&self.wall_clock, time),
         })
     }
 
@@ -129,7 +131,18 @@ impl Machine {
         // A paused queue does not count as failing, because an operator has dealt with it. Nor does one with only dead letters.
         let is_working = !throttle.is_paused() && stats.counts.ready + stats.counts.delayed + stats.counts.leased > 0;
         let failing_ms = Some(if is_working { header.queue_tracking().failures.duration_ms(time) } else { 0 });
-        Ok(QueueActivity { is_paused: throttle.is_paused(), waiting_workers, totals, stalled_ms, failing_ms })
+        let paused_until = header.queue_sharing().paused_until().and_then(|end| match self.wall_clock.deadline(end) {
+            Deadline::Log(time) => self.wall_clock.at(time),
+            Deadline::Wall(time) => Some(time),
+        });
+        Ok(QueueActivity {
+            is_paused: throttle.is_paused(),
+            waiting_workers,
+            totals,
+            stalled_ms,
+            failing_ms,
+            paused_until,
+        })
     }
 
     /// Returns dead letters, and whether there are more. After an unknown cursor, the list starts over.
@@ -150,8 +163,9 @@ impl Machine {
     }
 
     /// Returns `None` unless the channel is a queue. `time` may be after the last entry.
-    fn tasks<'a>(&self, map: &'a dyn Map, channel: ChannelKey, time: u64) -> Result<Option<TaskReader<'a>>> {
-        let reader = |queue: Queue| TaskReader { map, channel, queue, now: self.now.at(time.max(self.now.time)) };
+    fn tasks<'a>(&'a self, map: &'a dyn Map, channel: ChannelKey, time: u64) -> Result<Option<TaskReader<'a>>> {
+        let (now, clock) = (self.now.at(time.max(self.now.time)), &self.wall_clock);
+        let reader = |queue: Queue| TaskReader { map, channel, queue, now, clock };
         Ok(if let Content::Queue(queue) = self.headers.get(map, channel)?.content { Some(reader(queue)) } else { None })
     }
 

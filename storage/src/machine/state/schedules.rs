@@ -3,25 +3,43 @@
 use super::Machine;
 use crate::machine::header::Content;
 use crate::machine::map::{Map, Result};
-use crate::machine::queue::NamedRow;
-use crate::machine::summary::FORMAT_5;
-use crate::protocol::{ChannelKey, LastRun, Operation, RunState};
+use crate::machine::queue::{NamedRow, stored_schedules};
+use crate::machine::summary::{FORMAT_5, FORMAT_7};
+use crate::protocol::{
+    ChannelKey, LastRun, Operation, RunState, ScheduleDefinition, SchedulePosition, ScheduleQuery, StoredSchedule,
+    Written,
+};
 
 impl Machine {
-    /// Returns whether the operation is an offer that could repeat a run if it were applied now.
+    /// Returns the result of an offer that must be repeated, because it could repeat a run or meet a stored schedule if it were applied now.
     #[inline]
-    pub(super) fn postpones_offer(&mut self, map: &mut dyn Map, operation: &Operation) -> Result<bool> {
-        match operation {
-            Operation::OfferRun(..) => Ok(!self.schedule_import.start(map)?),
+    pub(super) fn postpone_offer(&mut self, map: &mut dyn Map, operation: &Operation) -> Result<Option<Written>> {
+        let is_postponed = match operation {
+            Operation::OfferRun(_, offer) if self.take_over(map, offer.1.group())? => {
+                return Ok(Some(Written::TakenOver));
+            }
+            Operation::OfferRun(..) | Operation::OfferStoredRun(..) => !self.schedule_import.start(map)?,
             // This kind of offer is from format 4, and would only see its queue's row.
-            Operation::Replace(_, replacement) => Ok(replacement.offer.is_some() && self.format >= FORMAT_5),
+            Operation::Replace(_, replacement) => replacement.offer.is_some() && self.format >= FORMAT_5,
+            _ => false,
+        };
+        Ok(is_postponed.then_some(Written::OfferAgain))
+    }
+
+    /// Removes the stored definition of a schedule that the configuration has too. Returns whether there was one.
+    fn take_over(&mut self, map: &mut dyn Map, group: &str) -> Result<bool> {
+        match group.strip_prefix(ScheduleDefinition::GROUP_PREFIX) {
+            Some(name) if self.format >= FORMAT_7 => stored_schedules::remove(map, name, &mut self.totals.bytes),
             _ => Ok(false),
         }
     }
 
     /// Returns the last run of the schedule that has this queue and this group. `time` may be after the last entry.
     pub(crate) fn last_run(&self, map: &dyn Map, queue: ChannelKey, group: &str, time: u64) -> Result<LastRun> {
-        let row = NamedRow::read(map, queue, group)?;
+        self.describe_run(map, NamedRow::read(map, queue, group)?, time)
+    }
+
+    fn describe_run(&self, map: &dyn Map, row: Option<NamedRow>, time: u64) -> Result<LastRun> {
         let state = match row.and_then(|row| row.task) {
             Some((queue, offset)) if matches!(self.headers.get(map, queue)?.content, Content::Queue(_)) => {
                 let task = self.task(map, queue, self.now.cursor(queue, offset), time)?;
@@ -30,5 +48,20 @@ impl Machine {
             _ => RunState::Unknown,
         };
         Ok(LastRun { due: row.and_then(|row| row.last()), state })
+    }
+
+    /// Returns a page of stored schedules, and where to continue if there are more.
+    pub(crate) fn schedules(
+        &self,
+        map: &dyn Map,
+        query: &ScheduleQuery,
+        time: u64,
+    ) -> Result<(Vec<StoredSchedule>, Option<SchedulePosition>)> {
+        let (mut schedules, next) = stored_schedules::query(map, query)?;
+        for schedule in schedules.iter_mut().filter(|_| !matches!(query, ScheduleQuery::Due { .. })) {
+            let row = NamedRow::get(map, &ScheduleDefinition::group(&schedule.definition.name))?;
+            schedule.last = self.describe_run(map, row, time)?;
+        }
+        Ok((schedules, next))
     }
 }

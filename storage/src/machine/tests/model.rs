@@ -66,7 +66,9 @@ impl Channel {
         match self.settings?.kind {
             Kind::Queue { lease_ms, attempts, backoff_ms }
             | Kind::QueueWithOptions { lease_ms, attempts, backoff_ms, .. } => Some((lease_ms, attempts, backoff_ms)),
-            Kind::QueueWithLimits { .. } | Kind::QueueWithKeep { .. } => unreachable!("the simulator tests limits"),
+            Kind::QueueWithLimits { .. } | Kind::QueueWithKeep { .. } | Kind::QueueWithGroups { .. } => {
+                unreachable!("the simulator tests limits")
+            }
             Kind::History { .. } => None,
         }
     }
@@ -325,6 +327,12 @@ impl Channel {
             | Operation::Resume
             | Operation::Run(_)
             | Operation::OfferRun(..)
+            | Operation::AppendTasks(..)
+            | Operation::Postpone { .. }
+            | Operation::NackUntil { .. }
+            | Operation::PauseFor { .. }
+            | Operation::Schedule(_)
+            | Operation::OfferStoredRun(..)
             | Operation::Copied(_) => {
                 unreachable!("the cases test these")
             }

@@ -2,10 +2,12 @@
 //! stored row decides whether it is new. A *definition* is a digest of the schedule's expression and time zone. All times are in
 //! milliseconds since 1970.
 //!
-//! In storage format 4, a schedule has only a `ScheduleRow` in its queue. From format 5 on, that row is a partial copy of its `NamedRow`.
+//! In storage format 4, a schedule has only a `ScheduleRow` in its queue. In formats 5 and 6, that row is a partial copy of its `NamedRow`.
+//! Format 7 no longer writes it, and can also store the definition of a schedule (`stored`).
 
 mod import;
 mod named;
+pub(in crate::machine) mod stored;
 
 use serde::{Deserialize, Serialize};
 

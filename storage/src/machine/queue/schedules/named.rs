@@ -3,6 +3,16 @@
 //! queue.
 //!
 //! A *definition* is a digest of the schedule's expression and time zone. `group` is the task group of its runs, which names the schedule.
+//!
+//! # Invariant
+//!
+//! No run is added unless it is due after [`ScheduleRow::after`], and the step that adds a run moves that time to the run's. The time is
+//! the later of the last added run and the start of the current definition. Offers can therefore be repeated, delayed or made by
+//! several nodes, and no run is added twice. There are two exceptions:
+//!
+//! - An edit starts a new definition, and would pass over a run that was due under the old one but not yet added. `upcoming` detects
+//!   that *overdue* run. The row then stays unchanged until an offer *settles* it, which lets it be added or gives it up.
+//! - An offer can name a time that is far in the future, and reset it. That only follows the correction of a wrong clock.
 
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +52,15 @@ impl NamedRow {
         Ok(in_queue.map(|in_queue| NamedRow::merge(named, in_queue)).or(named))
     }
 
+    /// Like [`NamedRow::read`], for a schedule that has never had a row in a queue.
+    pub(in crate::machine) fn get(map: &dyn Map, group: &str) -> Result<Option<Self>> {
+        rows::get(map, &key(GroupId::of(group)))
+    }
+
+    pub(super) fn erase(map: &mut dyn Map, group: &str) -> Result<()> {
+        map.remove(&key(GroupId::of(group)))
+    }
+
     /// Adds what a queue's row knows about a schedule.
     pub(super) fn import(map: &mut dyn Map, group: GroupId, in_queue: ScheduleRow) -> Result<()> {
         let merged = NamedRow::merge(rows::get(map, &key(group))?, in_queue);
@@ -74,7 +93,10 @@ impl NamedRow {
 
     fn put(&self, update: &mut Update, group: &str) -> Result<()> {
         update.put(&key(GroupId::of(group)), self)?;
-        // The queue's row is from format 4. Format 5 still writes and charges it, so every replica must.
+        if update.wall_clock.has_format_7() {
+            return Ok(());
+        }
+        // The queue's row is from format 4. Formats 5 and 6 still write and charge it, so every replica must.
         if update.map.get(&super::key(update.channel, group))?.is_none() {
             update.charged += SCHEDULE_CHARGE;
         }
@@ -91,12 +113,14 @@ impl NamedRow {
         add_task: impl FnOnce(&mut Update) -> Result<std::result::Result<AddedRun, Refusal>>,
     ) -> Result<Outcome> {
         let stored = rows::get::<NamedRow>(update.map, &key(GroupId::of(group)))?;
+        // The overdue run that this offer may add, although it is not after the start of the new definition.
         let catch_up = match (stored.and_then(|row| row.overdue(offer)), offer.settlement) {
             (None, _) => None,
             (Some(overdue), Some(Settlement { due, is_kept })) if due == overdue.due => is_kept.then_some(due),
             (Some(overdue), _) => return Ok(Ok(Written::Overdue(overdue))),
         };
 
+        // The upcoming runs of an earlier definition no longer apply.
         let is_edit = stored.is_none_or(|row| row.times.definition != offer.run.definition);
         let mut row = NamedRow {
             times: ScheduleRow::with_offer(stored.map(|row| row.times), offer.run, now),
@@ -121,6 +145,7 @@ impl NamedRow {
                 }
                 // The earlier definition stays, so that the next leader finds the overdue run too.
                 Err(refusal) if catch_up.is_some() => return Ok(Err(refusal)),
+                // The refused run stays the first upcoming one, so an edit finds it overdue.
                 Err(refusal) => {
                     row.upcoming = Some([due, next]);
                     outcome = Err(refusal);

@@ -1,0 +1,80 @@
+//! Limits the number of tasks in each group of a work queue. Tasks count in any state, as they do for the size of the queue.
+//!
+//! A queue counts its groups from its first `group_size` on. The tasks that it already has are then added in steps, newest first.
+
+use std::collections::BTreeMap;
+
+use super::rows::{GroupId, TaskState, state_key};
+use crate::machine::header::Queue;
+use crate::machine::keys::{self, Table};
+use crate::machine::map::{Direction, Result};
+use crate::machine::rows;
+use crate::machine::update::Update;
+
+fn size(update: &Update, group: GroupId) -> Result<u64> {
+    Ok(rows::get(update.map, &group.key(update, Table::GroupSizes))?.unwrap_or(0))
+}
+
+fn change(update: &mut Update, state: &TaskState, difference: i64) -> Result<()> {
+    let Some(group) = state.extra.group.or(state.membership.owner) else { return Ok(()) };
+    let key = group.key(update, Table::GroupSizes);
+    match size(update, group)?.saturating_add_signed(difference) {
+        0 => update.map.remove(&key),
+        size => update.put(&key, &size),
+    }
+}
+
+impl Queue {
+    /// Returns whether the groups have room for one new task per item.
+    pub(super) fn groups_have_room<'a>(&self, update: &Update, groups: impl Iterator<Item = &'a str>) -> Result<bool> {
+        let Some(size_max) = self.sharing.group_size else { return Ok(true) };
+        let mut added = BTreeMap::<&str, u64>::new();
+        for group in groups {
+            *added.entry(group).or_default() += 1;
+        }
+        for (group, count) in added {
+            if size(update, GroupId::of(group))? + count > size_max.get().into() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn is_counted(&self, offset: u64) -> bool {
+        (1..=offset).contains(&self.sharing.counted_from)
+    }
+
+    #[inline]
+    pub(super) fn count_new(&self, update: &mut Update, offset: u64, state: &TaskState) -> Result<()> {
+        if self.is_counted(offset) { change(update, state, 1) } else { Ok(()) }
+    }
+
+    #[inline]
+    pub(super) fn uncount(&self, update: &mut Update, offset: u64, state: &TaskState) -> Result<()> {
+        if self.is_counted(offset) { change(update, state, -1) } else { Ok(()) }
+    }
+
+    /// Does a step of counting the tasks that are older than the queue's first `group_size`.
+    pub(super) fn count_older_tasks(&mut self, update: &mut Update) -> Result<()> {
+        if self.sharing.counted_from <= 1 {
+            return Ok(());
+        }
+        let range = state_key(update.channel, 0)..state_key(update.channel, self.sharing.counted_from);
+        let (mut older, limit) = (Vec::new(), update.budget.max(1));
+        rows::scan(update.map, &range, Direction::Backward, |key, state: TaskState, _| {
+            older.push((keys::suffix::<1>(key), state));
+            Ok(older.len() < limit)
+        })?;
+        for ([offset], state) in &older {
+            change(update, state, 1)?;
+            self.sharing.counted_from = *offset;
+        }
+        update.spend(older.len());
+        if older.len() < limit {
+            self.sharing.counted_from = 1;
+        } else {
+            update.wake_at(update.now.time);
+        }
+        Ok(())
+    }
+}
