@@ -37,6 +37,7 @@ pub(crate) fn grammar(command: Subcommand) -> Grammar {
         Subcommand::Work => work::GRAMMAR,
         Subcommand::Tasks => crate::tasks::GRAMMAR,
         Subcommand::Dead => dead::GRAMMAR,
+        Subcommand::Schedules => crate::schedules::GRAMMAR,
         Subcommand::Backup => crate::backup::GRAMMAR,
         Subcommand::Restore => crate::restore::GRAMMAR,
         Subcommand::Init => crate::init::GRAMMAR,

@@ -69,7 +69,7 @@ fn queue(arguments: &Arguments) -> Result<Option<Value>, Failure> {
         Some((name.to_owned(), Value::from(value.trim())))
     };
     let allowed = "a list such as lease=1m,attempts=3, with the names lease, attempts, backoff, size, bytes, \
-                   groupLimit, ownTasks, deadLetters, concurrency, rate and keep";
+                   ordered, groupLimit, groupSize, ownTasks, deadLetters, concurrency, rate and keep";
     let fields: Option<Map<String, Value>> = text.split(',').map(field).collect();
     fields.map(|fields| Some(Value::Object(fields))).ok_or_else(|| arguments.wrong("--queue", allowed))
 }

@@ -84,6 +84,7 @@ mod response;
 mod restore;
 mod roots;
 mod rpc;
+mod schedules;
 mod settings;
 mod socket;
 mod stderr;
@@ -194,6 +195,10 @@ async fn dispatch(
         Subcommand::Close => interrupt.unless(close::run(arguments, config)).await,
         Subcommand::Tasks => interrupt.unless(tasks::run(arguments, config)).await,
         Subcommand::Dead => interrupt.unless(dead::run(arguments, config)).await,
+        Subcommand::Schedules => {
+            let node = Node::of(&arguments, config)?;
+            interrupt.unless(schedules::run(arguments, node)).await
+        }
         Subcommand::Connections => {
             let node = Node::of(&arguments, config)?;
             interrupt.unless(connections::run(arguments, node)).await

@@ -26,6 +26,8 @@ const TEXT: &str = "text/plain; charset=utf-8";
 pub(crate) struct TaskOptions {
     /// How long they wait before they are ready.
     pub(crate) delay: Option<String>,
+    /// When they are ready. The node checks the time.
+    pub(crate) at: Option<String>,
     pub(crate) group: Option<String>,
     pub(crate) replaces: bool,
 }
@@ -37,16 +39,18 @@ pub(crate) fn group_parameter(group: &str) -> String {
 
 impl TaskOptions {
     pub(crate) fn is_empty(&self) -> bool {
-        self.delay.is_none() && self.group.is_none()
+        self.delay.is_none() && self.at.is_none() && self.group.is_none()
     }
 
     fn parameters(&self) -> Vec<String> {
         let group = self.group.as_deref().map(group_parameter);
         let replace = self.replaces.then(|| "replace=true".to_owned());
-        self.delay.iter().map(|delay| format!("delay={delay}")).chain(group).chain(replace).collect()
+        let at = self.at.as_deref().map(|at| format!("at={}", utf8_percent_encode(at, NON_ALPHANUMERIC)));
+        self.delay.iter().map(|delay| format!("delay={delay}")).chain(at).chain(group).chain(replace).collect()
     }
 
     /// A channel that is not a work queue ignores these options. The receipt then does not repeat the group, and warns of the delay.
+    /// A node of 0.10 ignores `at`.
     fn check(&self, receipt: &Response) -> Result<(), Failure> {
         if self.is_empty() {
             return Ok(());
@@ -56,6 +60,8 @@ impl TaskOptions {
             body.get("warnings").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
         let ignored = if warnings.any(|warning| warning.contains("\"delay\" was ignored")) {
             "--delay"
+        } else if self.at.is_some() && body.pointer("/data/at").is_none() {
+            "--at"
         } else if self.group.is_some() && body.pointer("/data/group").is_none() {
             "--group"
         } else {

@@ -28,8 +28,8 @@ use crate::stream::Stream;
 /// `--http`: use plain HTTP instead of a WebSocket.
 pub(crate) const HTTP: Flag = flag("--http", "", "use HTTP requests instead of a WebSocket");
 
-/// The longest delay of a task: 30 days.
-const DELAY_MS_MAX: u64 = 30 * 86_400_000;
+/// The longest delay of a task, or pause of a queue: 366 days.
+pub(crate) const DELAY_MS_MAX: u64 = 366 * 86_400_000;
 
 /// The grammar of `pub`.
 pub(crate) const GRAMMAR: Grammar = Grammar {
@@ -41,6 +41,7 @@ pub(crate) const GRAMMAR: Grammar = Grammar {
         flag("--binary", "", "publish binary messages; lines keep their line endings"),
         flag("--whole", "", "publish all of standard input as one message"),
         flag("--delay", "TIME", "work queues: time until tasks are ready, such as 10m"),
+        flag("--at", "TIME", "work queues: when they are ready, as in 2027-01-31T12:00Z"),
         flag("--group", "NAME", "work queues: tasks of one group run in order"),
         flag("--replace", "", "work queues: replace the waiting task of --group"),
         flag("--key", "KEY", "store one message only once if the command is repeated"),
@@ -64,16 +65,21 @@ pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(),
     let delay = arguments.duration("--delay", 0..=DELAY_MS_MAX)?.map(|delay| format!("{}ms", delay.as_millis()));
     let task = post::TaskOptions {
         delay,
+        at: arguments.text("--at").map(str::to_owned),
         group: arguments.text("--group").map(str::to_owned),
         replaces: arguments.has("--replace"),
     };
+    if arguments.has("--at") && (task.at.is_none() || task.delay.is_some()) {
+        // An unset variable in a script must not make the task run at once.
+        return Err(Failure::usage("--at needs a time such as 2027-01-31T12:00:00Z, and excludes --delay"));
+    }
     if task.replaces && task.group.is_none() {
         return Err(Failure::usage("--replace requires --group, as in --group document-7 --replace"));
     }
     let key = idempotency_key(&arguments)?;
     // Other channels would ignore these flags, and publish the messages at once.
     if !task.is_empty() && node.is_work_queue(&channel).await == Some(false) {
-        let flag = if task.delay.is_some() { "--delay" } else { "--group" };
+        let flag = ["--delay", "--at"].into_iter().find(|flag| arguments.has(flag)).unwrap_or("--group");
         return Err(Failure::refused(format!("{flag} requires a work queue, and {} is not one", channel.id)));
     }
     let joined = match arguments.has("--http") || receipts || !task.is_empty() || key.is_some() {

@@ -19,7 +19,7 @@ pub(crate) const GRAMMAR: Grammar = Grammar {
             histories have new cursors and whose leases have ended.",
     flags: &[
         flag("--data-dir", "DIR", "a new or empty directory (default: WRS_DATA_DIR)"),
-        flag("--disable-hooks", "", "disable all webhooks, as for a trial"),
+        flag("--disable-hooks", "", "disable webhooks and stored schedules, as for a trial"),
     ],
     positionals: 1..=1,
     needs_node: false,
@@ -77,7 +77,7 @@ pub fn run_restore(
             disables_hooks: arguments.has("--disable-hooks"),
         };
         let description = restore(&request).map_err(Failure::refused)?;
-        let hooks = if request.disables_hooks { ", with all webhooks disabled" } else { "" };
+        let hooks = if request.disables_hooks { ", with all webhooks and stored schedules disabled" } else { "" };
         Ok(format!("{description}\nRestored into {}{hooks}.", request.target.display()))
     };
     match run().and_then(|text| smol::block_on(Output::new().last(text.as_bytes()))) {

@@ -17,6 +17,7 @@ use crate::http::{Call, field_text};
 use crate::list::format_duration;
 use crate::node::{Node, within};
 use crate::post::group_parameter;
+use crate::publish::DELAY_MS_MAX;
 use crate::response::Response;
 use crate::stderr::printable;
 use crate::stdio::{Input, Output};
@@ -32,6 +33,7 @@ pub(crate) const GRAMMAR: Grammar = Grammar {
         flag("--state", "STATE", "ready (default), delayed, leased, blocked, dead or finished"),
         flag("--finished", "", "show also finds a finished task, if its queue has keep"),
         flag("--group", "NAME", "list, or cancel all, only in this group"),
+        flag("--for", "TIME", "end the pause by itself after this time, such as 30s"),
         flag("--limit", "N", "list at most N tasks"),
         flag("--json", "", "print JSON, one object per line"),
     ],
@@ -56,6 +58,10 @@ pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(),
     let wrong = || arguments.wrong("--state", "ready, delayed, leased, blocked, dead or finished");
     let state = arguments.text("--state").map(|given| known(given).ok_or_else(wrong)).transpose()?;
     let limit = arguments.number("--limit", 1..=u64::MAX)?;
+    let pause = arguments.duration("--for", 1..=DELAY_MS_MAX)?;
+    if arguments.has("--for") && (action != "pause" || pause.is_none()) {
+        return Err(Failure::usage("--for applies only to tasks pause, and needs a duration such as 30s"));
+    }
     let cursor = if matches!(action.as_str(), "show" | "run" | "cancel") { arguments.take_last() } else { None };
     let is_cursor = cursor.as_deref().and_then(Cursor::parse).is_some();
     let group = group_filter(&arguments, cursor.as_deref())?;
@@ -78,6 +84,9 @@ pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(),
         ("run" | "cancel", cursor, _) if is_cursor => ("POST", format!("tasks/{cursor}/{action}"), RESPONSE_TIMEOUT),
         ("pause" | "resume", ..) if !group.is_empty() => {
             return Err(Failure::usage("only a whole queue can be paused"));
+        }
+        ("pause", ..) if let Some(pause) = pause => {
+            ("POST", format!("pause?for={}ms", pause.as_millis()), RESPONSE_TIMEOUT)
         }
         ("pause" | "resume", ..) => ("POST", action.clone(), RESPONSE_TIMEOUT),
         _ => return Err(Failure::usage("expected tasks list|pause|resume CHANNEL, or show|run|cancel CHANNEL CURSOR")),
@@ -103,7 +112,10 @@ pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(),
         }
         failure => failure,
     })?;
-    let Some(data) = body.get("data") else { return Ok(()) };
+    if pause.is_some() && body.pointer("/data/for").is_none() {
+        return Err(Failure::refused("the node has ignored --for, so the queue is paused until you resume it"));
+    }
+    let Some(data) = body.get("data").filter(|_| pause.is_none()) else { return Ok(()) };
     let mut output = Output::new();
     output
         .foreign_line(&if as_json || action == "show" {
@@ -144,16 +156,16 @@ pub(crate) async fn send(
 }
 
 /// An object with its values as they were sent. A [`Value`] would round the large numbers in a result.
-type Verbatim<'a> = BTreeMap<String, &'a RawValue>;
+pub(crate) type Verbatim<'a> = BTreeMap<String, &'a RawValue>;
 
-fn verbatim_data<'a, T: Deserialize<'a>>(response: &'a Response) -> Result<T, Failure> {
+pub(crate) fn verbatim_data<'a, T: Deserialize<'a>>(response: &'a Response) -> Result<T, Failure> {
     let body = serde_json::from_slice::<Verbatim>(&response.body).ok();
     let data = body.and_then(|body| serde_json::from_str(body.get("data").copied()?.get()).ok());
     data.ok_or_else(|| Failure::refused("the response has no valid data: is this a wrs node?"))
 }
 
 /// JSON can have line breaks only between its tokens.
-fn json_line(value: &impl serde::Serialize) -> String {
+pub(crate) fn json_line(value: &impl serde::Serialize) -> String {
     serde_json::to_string(value).unwrap_or_default().replace(['\r', '\n'], "")
 }
 

@@ -6,13 +6,14 @@ use bytes::{BufMut, BytesMut};
 use http::StatusCode;
 use serde_json::value::RawValue;
 use smallvec::SmallVec;
+use wrs_storage::protocol::Wait;
 
 use super::json_message::{JsonMessage, MessageFields, malformed, str_field, string_field};
 use super::message_key::{KeyName, KeyParameters, MessageKey, digest, header_digest};
 use super::meta::{check_user, requested_meta, user_field};
 use super::problem::Problem;
-use super::queue::DELAY;
 use super::response::{put_json_text, put_message};
+use super::wait;
 use super::warnings::{Hint, Schema, Warnings};
 use crate::base::cursor::Cursor;
 use crate::base::error_code::ErrorCode;
@@ -36,7 +37,7 @@ const CHANNEL_BYTES_MAX: usize = 1_024;
 const RESPONSE_BYTES: usize = 128;
 const RESULT_BYTES: usize = 96;
 
-const ENTRY_FIELDS: [&str; 13] = [
+const ENTRY_FIELDS: [&str; 14] = [
     "channels",
     "data",
     "type",
@@ -46,6 +47,7 @@ const ENTRY_FIELDS: [&str; 13] = [
     "token",
     "user",
     "delay",
+    "at",
     "group",
     "replace",
     "traceparent",
@@ -63,10 +65,10 @@ const QUERY: Schema = Schema {
         "channel channels data type name key user group replace",
         Hint::Sentence("Set it as a field of each message."),
     )],
-    ..Schema::of(&["delay", "keys", "resent"])
+    ..Schema::of(&["delay", "at", "keys", "resent"])
 };
 const HEADERS: Schema = Schema {
-    hints: &[("delay group replace key", Hint::Sentence("Set it as a field of each message."))],
+    hints: &[("delay at group replace key", Hint::Sentence("Set it as a field of each message."))],
     ..Schema::of(&["Name", "User"])
 };
 
@@ -80,7 +82,7 @@ pub(crate) struct BatchEntry {
     /// The idempotency key, not yet scoped to its publisher.
     pub(crate) key: Option<MessageKey>,
     /// How long a task waits before it is ready.
-    pub(crate) delay_ms: u64,
+    pub(crate) wait: Wait,
     /// The task's group, which is validated together with its channel.
     pub(crate) group: Option<Arc<str>>,
     pub(crate) replaces: bool,
@@ -124,10 +126,12 @@ impl BatchRequest {
 pub(crate) struct Receipt {
     pub(crate) cursor: Option<Cursor>,
     pub(crate) clients: u64,
+    /// The task's `at`, in milliseconds since 1970.
+    pub(crate) at: Option<u64>,
     pub(crate) group: Option<Arc<str>>,
 }
 
-/// Reads a request. Its `WRS-User`, `WRS-Name` and `Idempotency-Key` headers and its parameters `delay` and `resent` apply to
+/// Reads a request. Its `WRS-User`, `WRS-Name` and `Idempotency-Key` headers and its parameters `delay`, `at` and `resent` apply to
 /// the entries that lack those fields.
 pub(crate) fn read_batch(
     head: &RequestHead,
@@ -136,7 +140,7 @@ pub(crate) fn read_batch(
     warnings: &mut Warnings,
 ) -> Result<BatchRequest, Problem> {
     let (meta, key) = (requested_meta(&head.headers)?, header_digest(&head.headers)?);
-    let delay_ms = DELAY.in_query(head.target.query())?.unwrap_or(0);
+    let wait = wait::in_query(head.target.query())?.unwrap_or_default();
     let KeyParameters { is_strict, resent_ms } = KeyParameters::read(head.target.query())?;
     warnings.check_query(head.target.query(), &QUERY)?;
     HEADERS.check_headers(&head.headers)?;
@@ -148,7 +152,7 @@ pub(crate) fn read_batch(
         let index = request.entries.len();
         // A key is ASCII, so the first byte keeps this input apart from every key of a single message.
         let key = key.map(|key| KeyName::Own(digest(&[&[0xFD], &key.to_le_bytes(), &(index as u64).to_le_bytes()])));
-        let defaults = Defaults { delay_ms, key, resent_ms };
+        let defaults = Defaults { wait, key, resent_ms };
         let (channels, mut entry) = read_entry(fields, defaults, config).map_err(|problem| locate(index, problem))?;
         entry.meta.user = entry.meta.user.or_else(|| meta.user.clone());
         entry.meta.name = entry.meta.name.or_else(|| meta.name.clone());
@@ -232,7 +236,7 @@ fn list<'b>(name: &str, value: Option<&'b RawValue>) -> Result<SmallVec<[&'b Raw
 /// The request's default values for fields that an entry omits.
 #[derive(Clone, Copy)]
 struct Defaults {
-    delay_ms: u64,
+    wait: Wait,
     key: Option<KeyName>,
     resent_ms: Option<u32>,
 }
@@ -246,7 +250,7 @@ fn read_entry(
     config: &Config,
 ) -> Result<(ChannelNames, BatchEntry), Problem> {
     let [channels, data, optional @ .., traceparent, tracestate] = *fields;
-    let [kind, name, key, resent, token, user, delay, group, replace] =
+    let [kind, name, key, resent, token, user, delay, at, group, replace] =
         optional.map(|value| value.filter(|value| value.get() != "null"));
     let channel = |value: &RawValue| {
         let text = str_field("channels", Some(value)).ok().flatten().filter(|text| text.len() <= CHANNEL_BYTES_MAX);
@@ -255,9 +259,9 @@ fn read_entry(
             .ok_or_else(|| malformed("The field \"channels\" must list channel names or ids."))
     };
     let channels = list("channels", channels)?.into_iter().map(channel).collect::<Result<_, _>>()?;
-    let JsonMessage { kind, payload, name, key, resent_ms, delay_ms, group, replaces } =
-        JsonMessage::parse(MessageFields { data, kind, name, key, resent, delay, group, replace }, config)?;
-    let delay_ms = if delay.is_some() { delay_ms } else { defaults.delay_ms };
+    let JsonMessage { kind, payload, name, key, resent_ms, wait, group, replaces } =
+        JsonMessage::parse(MessageFields { data, kind, name, key, resent, delay, at, group, replace }, config)?;
+    let wait = if delay.or(at).is_some() { wait } else { defaults.wait };
     let key = MessageKey::new(key.or(defaults.key), resent_ms.or(defaults.resent_ms))?;
     let user = user.map(user_field).transpose()?.flatten();
     user.as_deref().map_or(Ok(()), check_user)?;
@@ -268,7 +272,7 @@ fn read_entry(
     });
     Ok((
         channels,
-        BatchEntry { kind, payload, delay_ms, group, replaces, trace, meta, key, token: string_field("token", token)? },
+        BatchEntry { kind, payload, wait, group, replaces, trace, meta, key, token: string_field("token", token)? },
     ))
 }
 
@@ -311,6 +315,10 @@ fn put_receipt_fields(body: &mut BytesMut, receipt: &Receipt) {
     put_cursor(body, receipt.cursor);
     body.extend_from_slice(br#","clients":"#);
     put_decimal(body, receipt.clients);
+    if let Some(at) = receipt.at {
+        body.extend_from_slice(br#","at":"#);
+        put_decimal(body, at);
+    }
     if let Some(group) = &receipt.group {
         body.extend_from_slice(br#","group":"#);
         put_json_text(body, group);

@@ -12,7 +12,7 @@ use crate::base::error_code::ErrorCode;
 use crate::base::id::ChannelId;
 use crate::base::name::{BadName, ChannelName};
 use crate::codec::http::put_decimal;
-use crate::model::channel::{Channel, Properties, QueueSettings, Retention, TTL_NEVER};
+use crate::model::channel::{Channel, Properties, QueueFeatures, QueueSettings, Retention, TTL_NEVER};
 use crate::model::feed::Feed;
 use crate::model::rate;
 
@@ -90,7 +90,14 @@ fn put_queue(out: &mut BytesMut, queue: QueueSettings, limits: Retention) {
         out.put_slice(name.as_bytes());
         put_bound(out, value);
     }
-    if queue.features.group_limit > 1 {
+    if queue.features.is_unordered {
+        out.put_slice(b",\"ordered\":false");
+    }
+    if let Some(size) = queue.features.group_size {
+        out.put_slice(b",\"groupSize\":");
+        put_decimal(out, size.get().into());
+    }
+    if queue.features.group_limit != QueueFeatures::default_group_limit(queue.features.is_unordered) {
         out.put_slice(b",\"groupLimit\":");
         put_decimal(out, queue.features.group_limit.into());
     }
@@ -148,11 +155,16 @@ fn put_task_counts(out: &mut BytesMut, tasks: Option<QueueStats>) {
 }
 
 fn put_activity(out: &mut BytesMut, activity: Option<QueueActivity>) {
-    let Some(QueueActivity { is_paused, waiting_workers, totals, stalled_ms, failing_ms }) = activity else {
+    let Some(QueueActivity { is_paused, waiting_workers, totals, stalled_ms, failing_ms, paused_until }) = activity
+    else {
         return out
             .put_slice(br#","paused":null,"stalledFor":null,"failingFor":null,"waitingWorkers":null,"totals":null"#);
     };
     out.put_slice(if is_paused { b",\"paused\":true" } else { b",\"paused\":false" });
+    if let Some(end) = paused_until {
+        out.put_slice(b",\"pausedUntil\":");
+        put_decimal(out, end);
+    }
     for (name, millis) in [(",\"stalledFor\":", stalled_ms), (",\"failingFor\":", failing_ms)] {
         out.put_slice(name.as_bytes());
         match millis {

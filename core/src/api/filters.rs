@@ -7,7 +7,7 @@ use super::operator::OperatorCall;
 use super::problem::Problem;
 use super::queue::{QueueAction, QueueCall};
 use super::revocations::RevocationCall;
-use super::route::{ChannelCall, Route};
+use super::route::{ChannelCall, Route, ScheduleCall};
 use crate::base::error_code::ErrorCode;
 use crate::base::text::{self, is_same_name, shorten};
 use crate::codec::http::Query;
@@ -43,6 +43,7 @@ fn reach(route: &Route<'_>) -> Option<Reach> {
         Route::Revocations(RevocationCall::Revoke | RevocationCall::Lift) => Reach::One(&["user"]),
         Route::Channel(_, Delete | DeleteByGet | RevokeToken(_) | Hooks(HookCall::Delete(_)))
         | Route::Operator(OperatorCall::Disconnect(_))
+        | Route::Schedules(ScheduleCall::Delete(_))
         | Route::RemoveNode(_)
         | Route::Recover
         | Route::RecoverStorage => Reach::One(&[]),

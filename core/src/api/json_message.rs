@@ -8,11 +8,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
+use wrs_storage::protocol::Wait;
 
 use super::check_name;
 use super::message_key::{KEY_CHARS_MAX, KeyName, MessageKey, resent_field};
 use super::problem::Problem;
-use super::queue::{DELAY, group_field, replace_field};
+use super::queue::{group_field, replace_field};
+use super::wait;
 use crate::base::error_code::ErrorCode;
 use crate::codec::json::unescape;
 use crate::codec::message::Kind;
@@ -55,6 +57,7 @@ pub(crate) struct MessageFields<'a> {
     pub(crate) key: Option<&'a RawValue>,
     pub(crate) resent: Option<&'a RawValue>,
     pub(crate) delay: Option<&'a RawValue>,
+    pub(crate) at: Option<&'a RawValue>,
     pub(crate) group: Option<&'a RawValue>,
     pub(crate) replace: Option<&'a RawValue>,
 }
@@ -68,7 +71,7 @@ pub(crate) struct JsonMessage {
     pub(crate) key: Option<KeyName>,
     pub(crate) resent_ms: Option<u32>,
     /// How long a task waits before it is ready.
-    pub(crate) delay_ms: u64,
+    pub(crate) wait: Wait,
     /// The task's group, which is validated together with its channel.
     pub(crate) group: Option<Arc<str>>,
     pub(crate) replaces: bool,
@@ -93,7 +96,7 @@ impl JsonMessage {
         let (name, key) = (str_field("name", fields.name)?, str_field("key", fields.key)?);
         let message = JsonMessage::new(kind, payload, name, key, config)?;
         Ok(JsonMessage {
-            delay_ms: DELAY.in_field(fields.delay.map(RawValue::get))?.unwrap_or(0),
+            wait: wait::in_fields(fields.delay.map(RawValue::get), fields.at.map(RawValue::get))?.unwrap_or_default(),
             resent_ms: fields.resent.map(resent_field).transpose()?,
             group: fields.group.map(group_field),
             replaces: fields.replace.map_or(Ok(false), replace_field)?,
@@ -130,7 +133,7 @@ impl JsonMessage {
             name: name.as_deref().map(Arc::from),
             key,
             resent_ms: None,
-            delay_ms: 0,
+            wait: Wait::NONE,
             group: None,
             replaces: false,
         })

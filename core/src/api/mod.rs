@@ -46,6 +46,7 @@ mod scoped_tokens;
 pub(crate) mod sockjs;
 mod stream_timing;
 pub(crate) mod task_results;
+pub(crate) mod wait;
 mod warnings;
 
 pub(crate) use allow::Allow;

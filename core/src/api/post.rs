@@ -268,17 +268,19 @@ impl Response {
         Response::json(StatusCode::OK, body)
     }
 
-    /// The receipt for tasks in a group. It repeats the group and `replace`, so that the client can verify that they have applied.
-    pub(crate) fn grouped_receipt(
+    /// The receipt for tasks with a group or an `at`. It repeats those and `replace`, so that the client can verify that they have applied.
+    pub(crate) fn task_receipt(
         cursor: Option<Cursor>,
         clients: u64,
-        (group, replaces): (&str, bool),
+        (group, replaces, at): (Option<&str>, bool, Option<u64>),
         has_strict_keys: bool,
     ) -> Response {
         let cursor = cursor.map(|cursor| cursor.to_string());
-        let mut data = serde_json::json!({"cursor": cursor, "clients": clients, "group": group});
+        let mut data = serde_json::json!({"cursor": cursor, "clients": clients});
         if let Some(fields) = data.as_object_mut() {
             fields.extend(has_strict_keys.then(|| ("keys".to_owned(), "strict".into())));
+            fields.extend(group.map(|group| ("group".to_owned(), group.into())));
+            fields.extend(at.map(|at| ("at".to_owned(), at.into())));
             fields.extend(replaces.then(|| ("replace".to_owned(), true.into())));
         }
         Response::data("Success: the message was sent.", &data)

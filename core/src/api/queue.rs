@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use http::StatusCode;
 use serde_json::value::RawValue;
-use wrs_storage::protocol::{self as storage, Failure, Lease, ListPosition, Operation, TakeDetails, TaskList};
+use wrs_storage::protocol::{self as storage, Failure, Lease, ListPosition, Operation, TakeDetails, TaskList, Wait};
 
 use super::parameters::switch;
 use super::parameters::{invalid, read};
 use super::problem::Problem;
-use super::task_results;
 use super::warnings::Warnings;
+use super::{task_results, wait};
 use crate::base::cursor::{Cursor, LogId};
 use crate::base::duration::{self, DurationError};
 use crate::base::error_code::ErrorCode;
@@ -51,12 +51,21 @@ pub(crate) struct DurationField {
     allowed: &'static str,
 }
 
+/// The longest delay or pause.
+pub(crate) const DELAY_MS_MAX: u64 = 366 * 86_400_000;
+/// How long a pause lasts.
+const PAUSE_FOR: DurationField = DurationField {
+    name: "for",
+    parse: duration::millis,
+    millis: 1..=DELAY_MS_MAX,
+    allowed: "a duration from \"1ms\" to \"366d\"",
+};
 /// How long a task waits before it is ready.
 pub(crate) const DELAY: DurationField = DurationField {
     name: "delay",
     parse: duration::millis,
-    millis: 0..=30 * 86_400_000,
-    allowed: "a duration from 0 to \"30d\"",
+    millis: 0..=DELAY_MS_MAX,
+    allowed: "a duration from 0 to \"366d\"",
 };
 /// How long a lease lasts.
 pub(crate) const LEASE_FOR: DurationField = DurationField {
@@ -145,7 +154,7 @@ fn parse_count(text: &str) -> Option<u32> {
     u32::try_from(text::whole(text).filter(|count| COUNT.contains(count))?).ok()
 }
 
-fn count(query: Query<'_>, name: &str) -> Result<Option<u32>, Problem> {
+pub(crate) fn count(query: Query<'_>, name: &str) -> Result<Option<u32>, Problem> {
     optional(query, name, COUNT_ALLOWED, parse_count)
 }
 
@@ -239,13 +248,35 @@ fn worker_name(query: Query<'_>, field: Option<String>) -> Result<Option<String>
 /// A failed attempt. An empty `error` or `stack` counts as missing.
 pub(crate) fn nack(
     lease: Lease,
-    delay_ms: Option<u64>,
+    wait: Option<Wait>,
     is_dead: bool,
     error: Option<String>,
     stack: Option<String>,
 ) -> Operation {
     let failure = Failure { time: None, stack: truncated(stack, STACK_BYTES_MAX) };
-    Operation::NackWithFailure { lease, delay_ms, is_dead, error: truncated(error, ERROR_BYTES_MAX), failure }
+    let error = truncated(error, ERROR_BYTES_MAX);
+    match wait {
+        Some(Wait::Until(at)) if !is_dead => Operation::NackUntil { lease, at, error, failure, quota: None },
+        Some(Wait::For(delay_ms)) => {
+            Operation::NackWithFailure { lease, delay_ms: Some(delay_ms), is_dead, error, failure }
+        }
+        _ => Operation::NackWithFailure { lease, delay_ms: None, is_dead, error, failure },
+    }
+}
+
+/// A release, which uses no attempt. Returns `None` for a pause that lacks a wait.
+pub(crate) fn release(lease: Lease, wait: Option<Wait>, pauses: bool) -> Option<Operation> {
+    match wait.unwrap_or_default() {
+        Wait::NONE if pauses => None,
+        Wait::For(delay_ms) if !pauses => Some(Operation::GiveBack { lease, delay_ms }),
+        wait => Some(Operation::Postpone { lease, wait, time: 0, pauses }),
+    }
+}
+
+/// Reads `delay` or `at` from the query or the body.
+fn read_wait(query: Query<'_>, delay: Option<String>, at: Option<String>) -> Result<Option<Wait>, Problem> {
+    let name = if at.is_some() { "at" } else { "delay" };
+    either(name, wait::in_query(query)?, wait::in_fields(delay.as_deref(), at.as_deref())?)
 }
 
 pub(crate) fn invalid_lease() -> Problem {
@@ -337,12 +368,27 @@ pub(crate) struct QueueCall<'p> {
 /// A [`QueueAction`] with valid parameters.
 #[derive(Debug)]
 pub(crate) enum QueueRequest {
-    Lease { limit: u32, lease_ms: Option<u64>, wait: Duration, acks: Option<Vec<Option<Lease>>>, details: TakeDetails },
-    ListDead { after: Option<storage::Cursor>, limit: u32 },
-    ListTasks { list: TaskList, group: Option<String>, after: Option<ListPosition>, limit: u32 },
+    Lease {
+        limit: u32,
+        lease_ms: Option<u64>,
+        wait: Duration,
+        acks: Option<Vec<Option<Lease>>>,
+        details: TakeDetails,
+    },
+    ListDead {
+        after: Option<storage::Cursor>,
+        limit: u32,
+    },
+    ListTasks {
+        list: TaskList,
+        group: Option<String>,
+        after: Option<ListPosition>,
+        limit: u32,
+    },
     GetTask(storage::Cursor),
     GetTaskOrRecord(storage::Cursor),
-    Pause,
+    /// For this many milliseconds, or until it is resumed.
+    Pause(Option<u64>),
     Write(Operation),
 }
 
@@ -391,27 +437,33 @@ impl QueueAction<'_> {
         };
         Ok(match self {
             QueueAction::Lease => read_lease_request(query, body, warnings)?,
-            QueueAction::Pause => QueueRequest::Pause,
+            QueueAction::Pause => {
+                let [duration] = fields(body, ["for"])?;
+                QueueRequest::Pause(PAUSE_FOR.in_request(query, duration)?)
+            }
             QueueAction::Resume => QueueRequest::Write(Operation::Resume),
             QueueAction::Run(text) => QueueRequest::Write(Operation::Run(task(text)?)),
             QueueAction::Ack(text) => {
                 QueueRequest::Write(task_results::read_ack(lease(text)?, body, warnings).map_err(malformed)?)
             }
             QueueAction::Nack(text) => {
-                let [delay, dead, error, stack] = fields(body, ["delay", "dead", "error", "stack"])?;
+                let [delay, at, dead, error, stack] = fields(body, ["delay", "at", "dead", "error", "stack"])?;
                 let dead = field("dead", dead, "true or false", text::switch)?;
                 QueueRequest::Write(nack(
                     lease(text)?,
-                    DELAY.in_request(query, delay)?,
+                    read_wait(query, delay, at)?,
                     either("dead", switch(query, "dead")?, dead)?.unwrap_or(false),
                     either("error", query.first("error").map(String::from), error)?,
                     either("stack", query.first("stack").map(String::from), stack)?,
                 ))
             }
             QueueAction::Release(text) => {
-                let [delay] = fields(body, ["delay"])?;
-                let delay_ms = DELAY.in_request(query, delay)?.unwrap_or(0);
-                QueueRequest::Write(Operation::GiveBack { lease: lease(text)?, delay_ms })
+                let [delay, at, pause] = fields(body, ["delay", "at", "pause"])?;
+                let pause = field("pause", pause, "true or false", text::switch)?;
+                let pauses = either("pause", switch(query, "pause")?, pause)?.unwrap_or(false);
+                let operation = release(lease(text)?, read_wait(query, delay, at)?, pauses);
+                let detail = "The option \"pause\" needs a \"delay\" or an \"at\", until which the queue is paused.";
+                QueueRequest::Write(operation.ok_or_else(|| malformed(detail.to_owned()).public())?)
             }
             QueueAction::ListTasks => {
                 let list = optional(query, "state", LISTS_ALLOWED, parse_list)?.unwrap_or(TaskList::Ready);
@@ -475,11 +527,13 @@ pub(crate) struct WorkerOptions {
     pub(crate) prefetch: u32,
     /// Whether each command gets a response.
     pub(crate) confirm: bool,
+    pub(crate) has_api_token: bool,
 }
 
 impl WorkerOptions {
-    pub(crate) fn read(query: Query<'_>) -> Result<Self, Problem> {
+    pub(crate) fn read(query: Query<'_>, has_api_token: bool) -> Result<Self, Problem> {
         Ok(WorkerOptions {
+            has_api_token,
             name: worker_name(query, None)?,
             prefetch: count(query, "prefetch")?.unwrap_or(1),
             confirm: switch(query, "confirm")?.unwrap_or(false),

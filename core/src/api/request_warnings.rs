@@ -10,7 +10,7 @@ use super::parameters::switch;
 use super::problem::Problem;
 use super::queue::{DELAY, LeaseText, QueueAction};
 use super::revocations::{self, RevocationCall};
-use super::route::{ChannelCall, Multiplexed, Route};
+use super::route::{ChannelCall, Multiplexed, Route, ScheduleCall};
 use super::stream_timing::{HEARTBEAT_RANGE, RETRY_RANGE};
 use super::warnings::{Hint, Schema, Warnings, is_credential, mistake};
 use super::{HookCall, create, hooks, post, read, scoped_tokens};
@@ -57,7 +57,7 @@ const CHANNEL: Schema = Schema {
         ("retain retention replay", Hint::Use("history")),
         ("persist persistent persistence", Hint::Use("durable")),
         (
-            "concurrency rate lease attempts backoff keep groupLimit",
+            "concurrency rate lease attempts backoff keep groupLimit groupSize ordered",
             Hint::Sentence("Set it inside \"queue\", such as {\"concurrency\":20,\"rate\":\"10/s\"}."),
         ),
         PAUSED,
@@ -70,7 +70,7 @@ const CHANNEL: Schema = Schema {
     ],
     is_from_response: |name, value| match name {
         "presence" | "presenceState" => value == "false",
-        _ => ["id", "name", "clients", "paused"].contains(&name),
+        _ => ["id", "name", "clients", "paused", "pausedUntil"].contains(&name),
     },
 };
 
@@ -126,7 +126,7 @@ const STREAM: Schema = Schema {
 
 /// The handshake of a WebSocket.
 const SOCKET: Schema = Schema {
-    hints: &[SINCE, ("delay group replace", Hint::Sentence("Set it in each publish operation on /connect."))],
+    hints: &[SINCE, ("delay at group replace", Hint::Sentence("Set it in each publish operation on /connect."))],
     ..Schema::of(&[
         "since",
         "lastEventId",
@@ -172,7 +172,7 @@ const ACK_BODY: Schema = Schema { names: &["result", "resultOmitted", "auth"], .
 
 const NACK: Schema = Schema {
     hints: &[("backoff retryAfter wait timeout for", Hint::Use("delay")), ONLY_LEASE],
-    ..Schema::of(&["delay", "dead", "error", "stack", "auth"])
+    ..Schema::of(&["delay", "at", "dead", "error", "stack", "auth"])
 };
 
 const EXTEND: Schema = Schema {
@@ -181,26 +181,33 @@ const EXTEND: Schema = Schema {
     ..Schema::of(&["for", "auth"])
 };
 
-/// A pause, a resume, or the run, cancel, retry or discard of one task.
+const PAUSE: Schema = Schema {
+    hints: &[("delay duration timeout ttl seconds at until", Hint::Use("for")), ONLY_LEASE],
+    ..Schema::of(&["for", "auth"])
+};
+
+/// A resume, or the run, cancel, retry or discard of one task.
 const NO_OPTIONS: Schema = Schema { hints: &[ONLY_NACK, ONLY_LEASE, ONLY_EXTEND], ..Schema::of(&["auth"]) };
 
-const META_HINTS: [(&str, Hint); 5] = [
+const META_HINTS: [(&str, Hint); 6] = [
     ("name event", Hint::Sentence("Send the header WRS-Name.")),
     ("user sender", Hint::Sentence("Send the header WRS-User.")),
     ("key idempotencyKey jobId", Hint::Sentence("Send the header Idempotency-Key.")),
     ("traceparent tracestate", Hint::Sentence("Send it as a header.")),
-    ("countdown eta runAt startAfter", Hint::Use("delay")),
+    ("countdown", Hint::Use("delay")),
+    ("eta runAt startAfter due", Hint::Use("at")),
 ];
-const PUBLISH: Schema = Schema { hints: &META_HINTS, ..Schema::of(&["delay", "group", "replace", "keys", "resent"]) };
+const PUBLISH: Schema =
+    Schema { hints: &META_HINTS, ..Schema::of(&["delay", "at", "group", "replace", "keys", "resent"]) };
 const PUBLISH_HEADERS: Schema = Schema {
     hints: &[
-        ("delay group replace", Hint::Sentence("Set it as a query parameter.")),
+        ("delay at group replace", Hint::Sentence("Set it as a query parameter.")),
         ("event", Hint::Use("Name")),
         META_HINTS[2],
     ],
     ..Schema::of(&["Name", "User"])
 };
-const RELEASE: Schema = Schema::of(&["delay", "auth"]);
+const RELEASE: Schema = Schema::of(&["delay", "at", "pause", "auth"]);
 const ONE_TASK: Schema = Schema { hints: &[("state", Hint::Use("finished"))], ..Schema::of(&["finished", "auth"]) };
 const TASK_LIST: Schema = Schema {
     hints: &[("status", Hint::Use("state")), ("finished", Hint::Sentence("Use state=finished."))],
@@ -208,9 +215,9 @@ const TASK_LIST: Schema = Schema {
 };
 
 /// The fields of the operations on `/connect`.
-pub(crate) const OPERATION_FIELDS: [&str; 17] = [
+pub(crate) const OPERATION_FIELDS: [&str; 18] = [
     "op", "id", "channel", "token", "since", "echo", "pull", "data", "type", "name", "key", "delay", "group",
-    "pipeline", "state", "resent", "replace",
+    "pipeline", "state", "resent", "replace", "at",
 ];
 pub(crate) const SUBSCRIBE_OPERATION: Schema = Schema { hints: &[SINCE], ..Schema::of(&OPERATION_FIELDS) };
 pub(crate) const OTHER_OPERATION: Schema = Schema {
@@ -233,6 +240,7 @@ pub(crate) fn refuse_task_parameters(query: Query<'_>) -> Result<(), Problem> {
     for name in query.names().filter(|name| !is_credential(name)) {
         let is = |known| text::is_same_name(known, &name);
         if (is("delay") && !matches!(DELAY.in_query(query), Ok(None | Some(0))))
+            || (is("at") && query.first("at").is_some_and(|at| !at.is_empty()))
             || (is("group") && query.first("group").is_some_and(|group| !group.is_empty()))
             || (is("replace") && switch(query, "replace") != Ok(Some(false)))
         {
@@ -279,6 +287,8 @@ impl Warnings {
                 warnings.check_query(query, &Schema::of(&["user", "limit"]))?;
                 warnings.check_count(query, "limit", 1..=operator::ROWS_MAX as u64);
             }
+            Route::Schedules(ScheduleCall::List) => warnings.check_query(query, &Schema::of(&["limit", "after"]))?,
+            Route::Schedules(ScheduleCall::Put(_)) => warnings.check_query(query, &Schema::of(&[]))?,
             Route::RecoverStorage => warnings.check_query(query, &Schema::of(&["discardData"]))?,
             Route::Queue(call) => {
                 let schema = match call.action {
@@ -291,7 +301,8 @@ impl Warnings {
                     }
                     QueueAction::Ack(_) => &ACK,
                     QueueAction::Cancel(_) | QueueAction::Retry(_) | QueueAction::Discard(_) => &NO_OPTIONS,
-                    QueueAction::Pause | QueueAction::Resume | QueueAction::Run(_) => &NO_OPTIONS,
+                    QueueAction::Pause => &PAUSE,
+                    QueueAction::Resume | QueueAction::Run(_) => &NO_OPTIONS,
                     QueueAction::Release(_) => &RELEASE,
                     QueueAction::ListTasks => &TASK_LIST,
                     QueueAction::GetTask(_) => &ONE_TASK,

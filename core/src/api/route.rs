@@ -38,7 +38,7 @@ pub(crate) enum Route<'p> {
     Revocations(RevocationCall),
     Recheck,
     ListNamespaces,
-    ListSchedules,
+    Schedules(ScheduleCall<'p>),
     Cluster,
     Join {
         address: NodeAddress,
@@ -82,6 +82,15 @@ pub(crate) enum ChannelCall {
     CreateToken,
     ListTokens,
     RevokeToken(ScopedTokenId),
+}
+
+/// A request about schedules, with the name as it was sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ScheduleCall<'p> {
+    List,
+    Get(&'p str),
+    Put(&'p str),
+    Delete(&'p str),
 }
 
 /// The transport of a connection for many channels.

@@ -160,6 +160,14 @@ error_codes! {
             "The task exceeds the queue's `bytes`.";
         QueueFull = "queue-full", [503],
             "The queue has reached its `size` or `bytes`. Workers can continue.";
+        GroupFull = "group-full", [429],
+            "The task's group has reached the queue's [`groupSize`](groups.md). Other groups are unaffected.";
+        NoSchedule = "no-schedule", [404],
+            "No [schedule](schedules.md) has this name.";
+        ScheduleInFile = "schedule-in-file", [409],
+            "The schedule is in the configuration, and can only be changed there.";
+        TooManySchedules = "too-many-schedules", [429],
+            "There are 100,000 stored schedules.";
     }
     "Storage and operations" {
         NeedsDataDir = "needs-data-dir", [409],

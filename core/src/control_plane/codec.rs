@@ -12,7 +12,7 @@ use super::storage_codec;
 use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{Permissions, ScopedToken, ScopedTokenId};
 use crate::base::id::{ChannelId, NodeSession};
-use crate::base::versions::CONVERSIONS_SINCE;
+use crate::base::versions::{CONVERSIONS_SINCE, FORMAT_7_SINCE};
 use crate::model::catalogue::{Command, CreationLimits, Removal};
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
@@ -101,6 +101,7 @@ impl Logged {
             Command::Storage(StorageCommand::Version10Used) => 10,
             Command::Storage(StorageCommand::Version11Used) => 11,
             Command::Storage(StorageCommand::Version12Used) => 12,
+            Command::Storage(StorageCommand::Format7Used) => FORMAT_7_SINCE,
             Command::Storage(_) => STORAGE_SINCE,
         }
     }
@@ -296,7 +297,7 @@ fn read_command(reader: &mut Reader, version: u8) -> Option<Command> {
             Command::RevokeUser { user, revocation, at: reader.u64()? }
         }
         LIFT_REVOCATION => Command::LiftRevocation { user: read_user(reader)? },
-        kind @ storage_codec::FOUND..=storage_codec::VERSION_12_USED => {
+        kind @ storage_codec::FOUND..=storage_codec::FORMAT_7_USED => {
             Command::Storage(storage_codec::read_command(kind, reader)?)
         }
         JOIN => Command::Node(NodeChange::Join { node: reader.node()?, member: reader.member()? }),

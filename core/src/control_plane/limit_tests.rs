@@ -69,6 +69,8 @@ fn channel(margin: usize) -> Channel {
     let lease_limits = wrs_storage::protocol::LeaseLimits { concurrency: Some(most), rate };
     let features = QueueFeatures {
         group_limit: u32::MAX,
+        is_unordered: true,
+        group_size: Some(most),
         own_tasks: true,
         dead_letters: ChannelText::parse(name.as_str()),
         lease_limits,

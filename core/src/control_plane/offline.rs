@@ -12,6 +12,7 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::id::NodeId;
 use crate::base::random::Random;
 use crate::base::time::Time;
+use crate::base::versions::FORMAT_7_SINCE;
 use crate::effect::FileName;
 use crate::model::catalogue::{Catalogue, Command};
 use crate::model::members::Members;
@@ -19,7 +20,8 @@ use crate::model::storage::StorageCommand;
 use crate::settings::Config;
 use crate::webhook::HookChange;
 
-// A backup claims `VERSION_MIN`, so that the previous release can restore it. That release refuses one with an escaped name.
+// A backup claims `VERSION_MIN`, so that the previous release can restore it. That release refuses one with an escaped name, or with
+// anything of storage format 7.
 const _: () =
     assert!(VERSION == 13, "a backup must claim the new version if its catalogue has anything that older ones misread");
 
@@ -108,7 +110,8 @@ pub(crate) fn replay(files: Vec<(FileName, Bytes)>) -> Result<Catalogue, String>
 /// The files of a new cluster with this catalogue, whose only voter is `node`. The identity comes last.
 pub(crate) fn bootstrap(catalogue: Catalogue, node: NodeId, random: &mut Random) -> Vec<(FileName, Bytes)> {
     // The version keeps out the nodes that could not read the snapshot.
-    let version = catalogue.range(None).map(|(_, entry)| entry.channel.since()).fold(VERSION_MIN, u8::max);
+    let oldest = if catalogue.storage().has_format_7 { FORMAT_7_SINCE } else { VERSION_MIN };
+    let version = catalogue.range(None).map(|(_, entry)| entry.channel.since()).fold(oldest, u8::max);
     let mut snapshot = BytesMut::new();
     for part in (Export { catalogue, builder: Some(Builder::streaming(version)) }) {
         snapshot.extend_from_slice(&part);

@@ -1,7 +1,7 @@
 //! A channel's record in the catalogue: its name, token and settings. A *durable* channel is stored on disk. A *shared* one is stored in
 //! the *engine* (Redis), which several relays use. *First use* is the creation of a channel by a publish or subscribe to its name.
 
-use std::num::NonZeroU64;
+use std::num::{NonZeroU32, NonZeroU64};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
@@ -18,6 +18,8 @@ use crate::base::random::Random;
 pub(crate) const TTL_NEVER: u64 = u64::MAX;
 /// The longest `keep` of a work queue, in milliseconds.
 pub(crate) const KEEP_MS_MAX: u32 = 30 * 86_400_000;
+/// The `groupLimit` -1, which only an unordered queue can have.
+pub(crate) const NO_GROUP_LIMIT: u32 = u32::MAX;
 /// The token hash of a channel without a token. No token has this hash.
 const NO_TOKEN: [u8; 32] = [0; 32];
 /// The smallest `sendBuffer` in bytes.
@@ -91,8 +93,12 @@ pub(crate) struct QueueSettings {
 /// The optional settings of a work queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct QueueFeatures {
-    /// How many tasks of one group can be active.
+    /// How many tasks of one group can be active, or leased if the queue is unordered. [`NO_GROUP_LIMIT`] stands for no limit.
     pub(crate) group_limit: u32,
+    /// The opposite of `ordered`.
+    pub(crate) is_unordered: bool,
+    /// The most tasks of one group.
+    pub(crate) group_size: Option<NonZeroU32>,
     /// Whether users can read and cancel the tasks that they have added.
     pub(crate) own_tasks: bool,
     /// The channel that is notified of each new dead letter.
@@ -102,8 +108,22 @@ pub(crate) struct QueueFeatures {
 }
 
 impl QueueFeatures {
-    pub(crate) const NONE: Self =
-        QueueFeatures { group_limit: 1, own_tasks: false, dead_letters: None, lease_limits: LeaseLimits::NONE };
+    pub(crate) const NONE: Self = QueueFeatures {
+        group_limit: 1,
+        is_unordered: false,
+        group_size: None,
+        own_tasks: false,
+        dead_letters: None,
+        lease_limits: LeaseLimits::NONE,
+    };
+
+    pub(crate) fn default_group_limit(is_unordered: bool) -> u32 {
+        if is_unordered { NO_GROUP_LIMIT } else { Self::NONE.group_limit }
+    }
+
+    pub(crate) fn needs_format_7(&self) -> bool {
+        self.is_unordered || self.group_size.is_some()
+    }
 }
 
 /// The name or the id of a channel. It is stored inline, so that settings stay `Copy`.

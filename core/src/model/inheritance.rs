@@ -65,7 +65,7 @@ impl PartialSettings {
         PartialSettings {
             history: self.history.or(Some((is_durable && !is_work_queue).then(PartialRetention::default))),
             durable: Some(is_durable),
-            queue: is_work_queue.then(|| self.queue.unwrap_or_default().with_group_limit()),
+            queue: is_work_queue.then(|| self.queue.unwrap_or_default().with_fixed_defaults()),
             ..self.or(&default_features)
         }
     }

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use wrs_storage::protocol::{LeaseLimits, Rate};
 
 use super::channel::{
-    Channel, ChannelText, KEEP_MS_MAX, Properties, QueueFeatures, QueueSettings, Retention, SEND_BUFFER_MIN, Slow,
-    Storage, TTL_NEVER,
+    Channel, ChannelText, KEEP_MS_MAX, NO_GROUP_LIMIT, Properties, QueueFeatures, QueueSettings, Retention,
+    SEND_BUFFER_MIN, Slow, Storage, TTL_NEVER,
 };
 use super::pattern::Pattern;
 use super::rate;
@@ -32,7 +32,7 @@ const SHARED_TIMEOUT_MS_DEFAULT: u64 = 120_000;
 /// The fields of `history`.
 pub(crate) const HISTORY_FIELDS: [&str; 3] = ["size", "ttl", "bytes"];
 /// The fields of `queue`.
-pub const QUEUE_FIELDS: [&str; 11] = [
+pub const QUEUE_FIELDS: [&str; 13] = [
     "lease",
     "attempts",
     "backoff",
@@ -44,6 +44,8 @@ pub const QUEUE_FIELDS: [&str; 11] = [
     "concurrency",
     "rate",
     "keep",
+    "ordered",
+    "groupSize",
 ];
 /// The range of `groupLimit`.
 const GROUP_LIMIT: RangeInclusive<u32> = 1..=1_000;
@@ -194,6 +196,8 @@ pub(crate) struct PartialQueue {
     backoff_ms: Option<u64>,
     limits: PartialRetention,
     group_limit: Option<u32>,
+    is_unordered: Option<bool>,
+    group_size: Option<Option<NonZeroU32>>,
     own_tasks: Option<bool>,
     dead_letters: Option<Option<ChannelText>>,
     concurrency: Option<Option<NonZeroU32>>,
@@ -202,7 +206,7 @@ pub(crate) struct PartialQueue {
 
 impl PartialQueue {
     fn of(QueueSettings { lease_ms, attempts, backoff_ms, features }: QueueSettings, limits: Retention) -> Self {
-        let QueueFeatures { group_limit, own_tasks, dead_letters, lease_limits } = features;
+        let QueueFeatures { group_limit, is_unordered, group_size, own_tasks, dead_letters, lease_limits } = features;
         let LeaseLimits { concurrency, rate } = lease_limits;
         PartialQueue {
             lease_ms: Some(lease_ms),
@@ -210,6 +214,8 @@ impl PartialQueue {
             backoff_ms: Some(backoff_ms),
             limits: limits.into(),
             group_limit: Some(group_limit),
+            is_unordered: Some(is_unordered),
+            group_size: Some(group_size),
             own_tasks: Some(own_tasks),
             dead_letters: Some(dead_letters),
             concurrency: Some(concurrency),
@@ -217,9 +223,10 @@ impl PartialQueue {
         }
     }
 
-    /// Returns these settings with the default `groupLimit` if they have none.
-    pub(super) fn with_group_limit(self) -> Self {
-        PartialQueue { group_limit: self.group_limit.or(Some(QUEUE_DEFAULT.features.group_limit)), ..self }
+    /// Returns these settings with the defaults of the fields that cannot change, `ordered` and `groupLimit`, if they lack them.
+    pub(super) fn with_fixed_defaults(self) -> Self {
+        let QueueFeatures { group_limit, is_unordered, .. } = self.or(QUEUE_DEFAULT, QUEUE_RETENTION).0.features;
+        PartialQueue { group_limit: Some(group_limit), is_unordered: Some(is_unordered), ..self }
     }
 
     pub(crate) fn dead_letters(&self) -> Option<ChannelText> {
@@ -227,12 +234,20 @@ impl PartialQueue {
     }
 
     fn or(self, settings: QueueSettings, limits: Retention) -> (QueueSettings, Retention) {
+        let is_unordered = self.is_unordered.unwrap_or(settings.features.is_unordered);
+        let group_limit = if is_unordered == settings.features.is_unordered {
+            settings.features.group_limit
+        } else {
+            QueueFeatures::default_group_limit(is_unordered)
+        };
         let settings = QueueSettings {
             lease_ms: self.lease_ms.unwrap_or(settings.lease_ms),
             attempts: self.attempts.unwrap_or(settings.attempts),
             backoff_ms: self.backoff_ms.unwrap_or(settings.backoff_ms),
             features: QueueFeatures {
-                group_limit: self.group_limit.unwrap_or(settings.features.group_limit),
+                group_limit: self.group_limit.unwrap_or(group_limit),
+                is_unordered,
+                group_size: self.group_size.unwrap_or(settings.features.group_size),
                 own_tasks: self.own_tasks.unwrap_or(settings.features.own_tasks),
                 dead_letters: self.dead_letters.unwrap_or(settings.features.dead_letters),
                 lease_limits: LeaseLimits {
@@ -361,6 +376,9 @@ impl PartialSettings {
             let name = pattern.as_str();
             return Err(format!("The pattern {name} does not support \"queue\". Use work-queue, or remove the field."));
         }
+        if channel.queue_features().is_some_and(|queue| queue.group_limit == NO_GROUP_LIMIT && !queue.is_unordered) {
+            return Err("The field \"groupLimit\" of \"queue\" can be -1 only with \"ordered\":false.".to_owned());
+        }
         let history = match (queue, given_history) {
             (Some((_, limits)), _) => Some(limits),
             (None, Some(None)) if is_durable => {
@@ -431,12 +449,18 @@ impl PartialSettings {
     /// The given fields that differ from a channel's, and that cannot change.
     pub(super) fn fixed_differences(&self, old: &Channel) -> Vec<&'static str> {
         let has_history = old.history_limits().is_some();
-        let group_limits = self.queue.and_then(|queue| queue.group_limit).zip(old.queue_features());
+        let (queue, features) = (self.queue.unwrap_or_default(), old.queue_features());
+        let is_reordered = queue.is_unordered.zip(features).is_some_and(|(new, old)| new != old.is_unordered);
         let fields = [
             ("pattern", self.pattern.is_some_and(|pattern| pattern != old.pattern)),
             ("history", self.history.is_some_and(|history| history.is_some() != has_history)),
             ("durable", self.durable.is_some_and(|durable| durable != old.is_durable())),
-            ("groupLimit", group_limits.is_some_and(|(limit, old)| limit != old.group_limit)),
+            ("ordered", is_reordered),
+            // Its default follows from `ordered`.
+            (
+                "groupLimit",
+                !is_reordered && queue.group_limit.zip(features).is_some_and(|(new, old)| new != old.group_limit),
+            ),
         ];
         fields.into_iter().filter_map(|(field, differs)| differs.then_some(field)).collect()
     }
@@ -463,6 +487,7 @@ impl PartialSettings {
         let mut queue = new.queue();
         if let Some((new, old)) = queue.as_mut().zip(old.queue_features()) {
             new.features.group_limit = old.group_limit;
+            new.features.is_unordered = old.is_unordered;
         }
         let storage = old.storage.as_deref().map(|storage| Arc::new(Storage { queue, ..*storage }));
         let (name, revision) = (old.name.clone(), old.revision.saturating_add(1));
@@ -551,8 +576,21 @@ fn parse_queue(Given { text, context, .. }: Given<'_>) -> Result<PartialQueue, S
     if !text.starts_with('{') {
         return Err(invalid("queue", text, "an object such as {\"lease\":\"30s\",\"attempts\":5}"));
     }
-    let [lease, attempts, backoff, size, bytes, group_limit, own_tasks, dead_letters, concurrency, rate, keep] =
-        members::read(text.as_bytes(), false, QUEUE_FIELDS).map_err(|fault| fault.to_string())?;
+    let [
+        lease,
+        attempts,
+        backoff,
+        size,
+        bytes,
+        group_limit,
+        own_tasks,
+        dead_letters,
+        concurrency,
+        rate,
+        keep,
+        ordered,
+        group_size,
+    ] = members::read(text.as_bytes(), false, QUEUE_FIELDS).map_err(|fault| fault.to_string())?;
     let current = context.current.and_then(|channel| Some(PartialQueue::of(channel.queue()?, channel.history?)));
     let current = current.unwrap_or_default();
     let duration =
@@ -562,12 +600,15 @@ fn parse_queue(Given { text, context, .. }: Given<'_>) -> Result<PartialQueue, S
         None => u32::try_from(text::whole(text)?).ok().filter(|count| *count > 0).map(Some),
     };
     let counts = format!("a whole number from 1 to {}, or -1 for no limit", u32::MAX);
-    let parse_limit = |text: &str| u32::try_from(text::whole(text)?).ok().filter(|limit| GROUP_LIMIT.contains(limit));
+    let parse_limit = |text: &str| match parse_count(text)? {
+        Some(limit) => GROUP_LIMIT.contains(&limit).then_some(limit),
+        None => Some(NO_GROUP_LIMIT),
+    };
     let parse_target = |text: &str| match text::value(text) {
         "false" => Some(None),
         text => ChannelText::parse(text).map(Some),
     };
-    let parse_concurrency = |text: &str| Some(parse_count(text)?.and_then(NonZeroU32::new));
+    let parse_optional = |text: &str| Some(parse_count(text)?.and_then(NonZeroU32::new));
     let parse_rate = |text: &str| match text::value(text) {
         "false" | "-1" => Some(None),
         text => rate::parse(text).map(Some),
@@ -585,10 +626,12 @@ fn parse_queue(Given { text, context, .. }: Given<'_>) -> Result<PartialQueue, S
             "concurrency",
             concurrency,
             "a positive whole number such as 20, or -1 for no limit",
-            parse_concurrency,
+            parse_optional,
         )?,
         rate: nested("queue", "rate", rate, rate::ALLOWED, parse_rate)?,
         group_limit: nested("queue", "groupLimit", group_limit, "a whole number from 1 to 1000", parse_limit)?,
+        is_unordered: nested("queue", "ordered", ordered, "true or false", text::switch)?.map(|is_ordered| !is_ordered),
+        group_size: nested("queue", "groupSize", group_size, &counts, parse_optional)?,
         own_tasks: nested("queue", "ownTasks", own_tasks, "true or false", text::switch)?,
         dead_letters: nested("queue", "deadLetters", dead_letters, "a channel's name or id, or false", parse_target)?,
         lease_ms: duration("lease", lease, current.lease_ms, LEASE_MS, "a duration from \"1s\" to \"12h\"")?,

@@ -4,8 +4,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wrs_storage::protocol::{
-    Cursor, Founding, Health, LastRun, Leadership, Lease, ListPosition, Operation, QueueStats, Refusal, RunOffer, Size,
-    Status, TakeDetails, Task, TaskInfo, TaskList, Written,
+    Cursor, Founding, Health, LastRun, Leadership, Lease, ListPosition, Operation, QueueStats, Refusal, RunOffer,
+    ScheduleChange, SchedulePosition, ScheduleQuery, Size, Status, StoredSchedule, TakeDetails, Task, TaskInfo,
+    TaskList, Written,
 };
 
 use super::members::Members;
@@ -31,6 +32,8 @@ pub(crate) enum StorageCommand {
     Version10Used,
     Version11Used,
     Version12Used,
+    /// The partition has storage format 7. This keeps out the nodes that cannot read it.
+    Format7Used,
     /// Replaces the state with a snapshot's. It is never in the log.
     Replace(StorageState),
 }
@@ -41,6 +44,8 @@ pub(crate) struct StorageState {
     pub(crate) founding: Option<Founding>,
     /// The keys of deleted channels whose data the partition may still have. No other data is ever deleted.
     pub(crate) tombstones: SharedSet<u64>,
+    /// Whether the partition has storage format 7, and so may have stored schedules.
+    pub(crate) has_format_7: bool,
 }
 
 impl StorageState {
@@ -66,6 +71,7 @@ impl StorageState {
             | StorageCommand::Version10Used
             | StorageCommand::Version11Used
             | StorageCommand::Version12Used => {}
+            StorageCommand::Format7Used => self.has_format_7 = true,
             StorageCommand::Purged(keys) => {
                 for key in keys {
                     self.tombstones.remove(key);
@@ -141,10 +147,13 @@ pub(crate) enum StorageRequest {
         details: TakeDetails,
     },
     Write(Operation),
-    Pause,
+    /// For this many milliseconds, or until it is resumed.
+    Pause(Option<u64>),
     /// Offers a run of the schedule that has this group. `frame` is its task.
     Offer {
         offer: RunOffer,
+        /// Present if the schedule is a stored one.
+        revision: Option<u64>,
         group: String,
         frame: Bytes,
     },
@@ -165,11 +174,21 @@ pub(crate) enum StorageRequest {
     Sizes(Vec<ChannelId>),
 }
 
+/// A request about schedules, which outlive their queues. Exactly one [`StorageResponse`] follows.
+#[derive(Debug)]
+pub(crate) enum ScheduleRequest {
+    /// Asks for the last runs of the schedules that have these queues and groups.
+    LastRuns(Vec<(ChannelId, String)>),
+    Query(ScheduleQuery),
+    Change(ScheduleChange),
+}
+
 #[derive(Debug)]
 pub(crate) enum StorageResponse {
     Tasks(Vec<Task>),
     Acked { acks: Vec<Result<(), Refusal>>, tasks: Vec<Task> },
     LastRuns(Vec<LastRun>),
+    Schedules { schedules: Vec<StoredSchedule>, next: Option<SchedulePosition> },
     Written(Written),
     Listed { tasks: Vec<TaskInfo>, next: Option<ListPosition> },
     Queue(QueueStats),
@@ -212,6 +231,9 @@ impl StorageError {
             StorageError::TooLargeToReplicate => ErrorCode::TooLarge,
             StorageError::Refused(Refusal::Closed) => ErrorCode::Closed,
             StorageError::Refused(Refusal::QueueFull) => ErrorCode::QueueFull,
+            StorageError::Refused(Refusal::TaskGroupFull) => ErrorCode::GroupFull,
+            StorageError::Refused(Refusal::ScheduleName) => ErrorCode::Forbidden,
+            StorageError::Refused(Refusal::TooManySchedules) => ErrorCode::TooManySchedules,
             StorageError::Refused(Refusal::StorageFull | Refusal::GroupFull) => ErrorCode::StorageFull,
             StorageError::Refused(Refusal::TooLarge) => ErrorCode::TaskTooLarge,
             StorageError::Refused(Refusal::LeaseLost) => ErrorCode::LeaseLost,
@@ -254,6 +276,15 @@ impl StorageError {
             StorageError::Refused(Refusal::Closed) => "the stream is closed",
             StorageError::Refused(Refusal::QueueFull) => {
                 "the queue has reached its \"size\" or \"bytes\", which dead letters count towards; nothing was added"
+            }
+            StorageError::Refused(Refusal::TaskGroupFull) => {
+                "the group has reached the queue's \"groupSize\", which dead letters count towards; nothing was added"
+            }
+            StorageError::Refused(Refusal::ScheduleName) => {
+                "the name or the group of a schedule requires the API token, or the queue's own token"
+            }
+            StorageError::Refused(Refusal::TooManySchedules) => {
+                "there are 100,000 stored schedules, which is the limit"
             }
             StorageError::Refused(Refusal::StorageFull) => {
                 "the storage has reached WRS_MAX_STORAGE, or its disk is nearly full; nothing was written"

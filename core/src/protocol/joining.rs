@@ -5,9 +5,11 @@
 
 use std::sync::Arc;
 
+use wrs_storage::protocol::Wait;
+
 use super::io::Io;
 use super::keys::JoinedKeys;
-use super::request::{check_delay, check_meta, check_task_name, is_queue, task_group};
+use super::request::{check_meta, check_task_name, check_wait, is_queue, task_group};
 use crate::api::message_key::KeyName;
 use crate::auth::grant::Grant;
 use crate::broker::access::quotas::Headroom;
@@ -25,7 +27,7 @@ pub(super) struct Candidate<'m> {
     pub(super) payload: &'m [u8],
     pub(super) meta: MetaRef<'m>,
     pub(super) key: Option<KeyName>,
-    pub(super) delay_ms: u64,
+    pub(super) wait: Wait,
     pub(super) group: Option<&'m Arc<str>>,
     pub(super) replaces: bool,
 }
@@ -38,7 +40,7 @@ impl<'m> Candidate<'m> {
     }
 
     pub(super) fn placement(self) -> Placement<'m> {
-        Placement { delay_ms: self.delay_ms, group: self.group.map(|group| &**group), replaces: self.replaces }
+        Placement { wait: self.wait, group: self.group.map(|group| &**group), replaces: self.replaces }
     }
 }
 
@@ -76,7 +78,7 @@ impl<'m> Joiner<'m> {
 
     fn is_permitted(&self, io: &Io, next: Candidate) -> bool {
         check_meta(next.meta, || self.has_api_token).is_ok()
-            && check_delay(io.broker, self.grant, next.delay_ms).is_ok()
+            && check_wait(io.broker, self.grant, next.wait).is_ok()
             && check_task_name(io.broker, self.grant, next.meta.name).is_ok()
             && task_group(io, self.grant, (next.group, next.replaces), || self.has_api_token).is_ok()
     }

@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use ::http::StatusCode;
 use bytes::Bytes;
+use wrs_storage::protocol::Wait;
 
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
 use super::keys::StoredKeys;
 use super::request::{
-    HttpRequest, authorize, channel, check_delay, check_task_name, is_queue, refuse_queue, task_group, verify_api_token,
+    HttpRequest, authorize, channel, check_task_name, check_wait, is_queue, refuse_queue, task_group, verify_api_token,
 };
 use crate::api::message_key::{KeyParameters, MessageKey};
 use crate::api::parameters::switch;
 use crate::api::problem::Problem;
-use crate::api::queue::DELAY;
 use crate::api::reason::Reason;
 use crate::api::request_warnings::refuse_task_parameters;
-use crate::api::{Posted, RETRY_AFTER, Receipts, Response, WorkerRequest};
+use crate::api::{Posted, RETRY_AFTER, Receipts, Response, WorkerRequest, wait};
 use crate::auth::grant::{Grant, Intent};
 use crate::base::cursor::Cursor;
 use crate::base::error_code::ErrorCode;
@@ -83,7 +83,7 @@ struct Pending {
 /// The parameters of a request that adds tasks.
 #[derive(Debug)]
 struct TaskOptions {
-    delay_ms: u64,
+    wait: Wait,
     group: Option<Arc<str>>,
     replaces: bool,
     trace: Option<TraceContext>,
@@ -109,9 +109,9 @@ fn task_options(io: &mut Io, request: &HttpRequest, grant: &Grant) -> Result<Box
     let has_api_token =
         || io.cx.config.auth.as_ref().is_some_and(|auth| verify_api_token(&auth.token, request.head, &[]).is_ok());
     let group = task_group(io, grant, (group.as_ref(), replaces), has_api_token)?;
-    let delay_ms = DELAY.in_query(query)?.unwrap_or(0);
-    check_delay(io.broker, grant, delay_ms)?;
-    Ok(Box::new(TaskOptions { delay_ms, group, replaces, trace: request.head.headers.trace_context() }))
+    let wait = wait::in_query(query)?.unwrap_or_default();
+    check_wait(io.broker, grant, wait)?;
+    Ok(Box::new(TaskOptions { wait, group, replaces, trace: request.head.headers.trace_context() }))
 }
 
 impl Publishers {
@@ -238,8 +238,9 @@ impl Publishers {
         let Some(stream) = io.remove_request(pending.publisher.conn) else { return };
         let is_strict = pending.has_strict_keys;
         match pending.task.as_deref() {
-            Some(TaskOptions { group: Some(group), replaces, .. }) => {
-                io.conns().respond(stream, &Response::grouped_receipt(cursor, clients, (group, *replaces), is_strict))
+            Some(TaskOptions { group, replaces, wait, .. }) if group.is_some() || wait.until().is_some() => {
+                let options = (group.as_deref(), *replaces, wait.until());
+                io.conns().respond(stream, &Response::task_receipt(cursor, clients, options, is_strict))
             }
             _ => io.conns().respond(stream, self.receipts.next(cursor, clients, is_strict)),
         }
@@ -287,7 +288,7 @@ fn send_batch(
     task: Option<&TaskOptions>,
 ) -> Stage {
     let placement = task.map_or_else(Placement::default, |task| Placement {
-        delay_ms: task.delay_ms,
+        wait: task.wait,
         group: task.group.as_deref(),
         replaces: task.replaces,
     });

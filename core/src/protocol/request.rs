@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ::http::{Method, StatusCode};
 use bytes::Bytes;
+use wrs_storage::protocol::Wait;
 
 use super::io::Io;
 use crate::api;
@@ -20,6 +21,7 @@ use crate::base::error_code::ErrorCode;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::name::{ChannelRef, escape, has_escape, is_spelling_of};
 use crate::base::time::Time;
+use crate::base::versions::FORMAT_7_SINCE;
 use crate::broker::Broker;
 use crate::broker::bus::interface::Subscribe;
 use crate::codec::handshake;
@@ -218,23 +220,39 @@ pub(super) fn refuse_queue(broker: &Broker, id: ChannelId) -> Result<(), Problem
     if is_queue(broker, id) { Err(Problem::work_queue()) } else { Ok(()) }
 }
 
-/// Checks the option `delay` of a message. With it, a user could hold a queue's places for 30 days.
-pub(super) fn check_delay(broker: &Broker, grant: &Grant, delay_ms: u64) -> Result<(), Problem> {
-    match delay_ms {
-        0 => Ok(()),
+/// Checks the option `delay` or `at` of a message. With it, a user could hold a queue's places for a year.
+pub(super) fn check_wait(broker: &Broker, grant: &Grant, wait: Wait) -> Result<(), Problem> {
+    match wait {
+        Wait::NONE => Ok(()),
         _ if !is_queue(broker, grant.channel()) => Err(Problem::needs_queue()),
         _ if grant.is_by_rights() => Err(Problem::forbidden(
-            "A task from a user or an anonymous client may have no \"delay\". Remove it, or let your backend add the task \
+            "A task from a user or an anonymous client may have no \"delay\" or \"at\". Remove it, or let your backend add the task \
              with the API token or a token of the queue.",
         )),
-        _ => Ok(()),
+        Wait::Until(time) => check_due_time(broker, time),
+        Wait::For(_) => Ok(()),
     }
+}
+
+/// Checks the option `at`.
+pub(super) fn check_due_time(broker: &Broker, time: u64) -> Result<(), Problem> {
+    api::wait::check_time(time, broker.millis())?;
+    check_format_7(broker, "The option \"at\"")
+}
+
+/// Refuses a feature of storage format 7 while a node of the previous release would ignore it.
+pub(super) fn check_format_7(broker: &Broker, what: &str) -> Result<(), Problem> {
+    if broker.members().all_support(FORMAT_7_SINCE) {
+        return Ok(());
+    }
+    let detail = format!("{what} needs a newer version on some node. Retry after all of them have been upgraded.");
+    Err(Problem::unavailable(detail, RETRY_AFTER))
 }
 
 /// Checks a message that is published without creating its channel, which is therefore no work queue.
 #[inline]
-pub(super) fn refuse_task_options(delay_ms: u64, group: Option<&Arc<str>>, replaces: bool) -> Result<(), Problem> {
-    if delay_ms > 0 || group.is_some() || replaces { Err(Problem::needs_queue()) } else { Ok(()) }
+pub(super) fn refuse_task_options(wait: Wait, group: Option<&Arc<str>>, replaces: bool) -> Result<(), Problem> {
+    if wait != Wait::NONE || group.is_some() || replaces { Err(Problem::needs_queue()) } else { Ok(()) }
 }
 
 /// Checks the name of a message. A handler takes a task with a schedule's name for one of its runs.
@@ -247,7 +265,7 @@ pub(super) fn check_task_name(broker: &Broker, grant: &Grant, name: Option<&str>
     Ok(())
 }
 
-fn require_manager(grant: &Grant, what: &str) -> Result<(), Problem> {
+pub(super) fn require_manager(grant: &Grant, what: &str) -> Result<(), Problem> {
     let detail = || format!("{what} requires the API token, or the queue's own token.").into();
     grant.check_manager().map_err(|denied| Problem { detail: detail(), ..denied.into() })
 }
@@ -309,8 +327,8 @@ fn check_task_group(
 
 /// The error for a change, name or group that some node could not read.
 pub(super) fn needs_upgrade() -> Problem {
-    let detail = "A node or relay runs an older version that does not support this, such as an escape (!XX) in a name or group. \
-                  Retry after all of them have been upgraded.";
+    let detail = "A node or relay runs an older version that does not support this, such as an unordered queue, \
+                  \"groupSize\", or an escape (!XX) in a name or group. Retry after all of them have been upgraded.";
     Problem::unavailable(detail, RETRY_AFTER)
 }
 

@@ -533,7 +533,7 @@ impl Adapters {
             Route::Reset => management.reset(io, stream)?,
             Route::Revocations(call) => return management.revocations(io, request, call),
             Route::Recheck => self.rechecks.start(io, request)?,
-            Route::ListSchedules => return Ok(self.queues.list_schedules(io, request)),
+            Route::Schedules(call) => return self.queues.serve_schedules(io, &mut self.parked, request, call),
             Route::ListNamespaces => return self.management.list_namespaces(io, request.stream, request.query()),
             Route::Metrics => management.metrics(io, stream),
             Route::Cluster => management.cluster_status(io, stream),

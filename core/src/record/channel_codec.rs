@@ -17,7 +17,7 @@ use super::versions::{
 use crate::auth::admission::TokenHash;
 use crate::auth::channel_pattern::ChannelPattern;
 use crate::base::id::ChannelId;
-use crate::base::versions::ESCAPES_SINCE;
+use crate::base::versions::{ESCAPES_SINCE, FORMAT_7_SINCE};
 use crate::model::channel::{Channel, ChannelText, Properties, QueueFeatures, QueueSettings, Retention, Slow, Storage};
 use crate::model::feed::{Events, Feed, FeedKey, PATTERNS_MAX};
 use crate::model::name::ChannelName;
@@ -30,6 +30,8 @@ const QUEUE: u8 = 1;
 const QUEUE_WITH_FEATURES: u8 = 2;
 /// From version 10.
 const QUEUE_WITH_LIMITS: u8 = 3;
+/// From version 13.
+const QUEUE_WITH_GROUPS: u8 = 4;
 
 impl Channel {
     /// The lowest protocol version that can represent this channel. Any value of a setting but its default needs the version that
@@ -62,6 +64,7 @@ impl Channel {
             (self.queue_features().is_some_and(|features| *features != QueueFeatures::NONE), TASKS_SINCE),
             (self.has_lease_limits(), LEASE_LIMITS_SINCE),
             (self.has_escape(), ESCAPES_SINCE),
+            (self.queue_features().is_some_and(QueueFeatures::needs_format_7), FORMAT_7_SINCE),
         ];
         requirements.into_iter().filter(|(is_used, _)| *is_used).map(|(_, since)| since).fold(pattern.since(), u8::max)
     }
@@ -133,6 +136,16 @@ pub(crate) fn read_attributes(reader: &mut Reader, channel: &mut Channel) -> Opt
     Some(())
 }
 
+/// Returns the oldest layout that can represent a queue. Each extends the one before it.
+fn queue_kind(features: &QueueFeatures) -> u8 {
+    match features {
+        _ if *features == QueueFeatures::NONE => QUEUE,
+        _ if features.needs_format_7() => QUEUE_WITH_GROUPS,
+        _ if features.lease_limits != LeaseLimits::NONE => QUEUE_WITH_LIMITS,
+        _ => QUEUE_WITH_FEATURES,
+    }
+}
+
 /// Writes the settings of version 6.
 pub(crate) fn put_storage_settings(out: &mut BytesMut, channel: &Channel) {
     out.put_slice(&[u8::from(channel.closable), u8::from(channel.is_durable())]);
@@ -141,24 +154,25 @@ pub(crate) fn put_storage_settings(out: &mut BytesMut, channel: &Channel) {
     out.put_u64_le(key);
     out.put_u16_le(partition);
     let Some(QueueSettings { lease_ms, attempts, backoff_ms, features }) = queue else { return out.put_u8(HISTORY) };
-    out.put_u8(match features {
-        _ if features == QueueFeatures::NONE => QUEUE,
-        _ if channel.has_lease_limits() => QUEUE_WITH_LIMITS,
-        _ => QUEUE_WITH_FEATURES,
-    });
+    let kind = queue_kind(&features);
+    out.put_u8(kind);
     out.put_u64_le(lease_ms);
     out.put_u32_le(attempts.unwrap_or(0));
     out.put_u64_le(backoff_ms);
-    if features != QueueFeatures::NONE {
+    if kind >= QUEUE_WITH_FEATURES {
         out.put_u32_le(features.group_limit);
         out.put_u8(u8::from(features.own_tasks));
         put_blob(out, features.dead_letters.as_ref().map_or("", ChannelText::as_str).as_bytes());
     }
-    if channel.has_lease_limits() {
+    if kind >= QUEUE_WITH_LIMITS {
         let LeaseLimits { concurrency, rate } = features.lease_limits;
         for number in [concurrency, rate.map(|rate| rate.count), rate.map(|rate| rate.period_ms)] {
             out.put_u32_le(number.map_or(0, NonZeroU32::get));
         }
+    }
+    if kind == QUEUE_WITH_GROUPS {
+        out.put_u8(features.is_unordered.into());
+        out.put_u32_le(features.group_size.map_or(0, NonZeroU32::get));
     }
 }
 
@@ -169,7 +183,7 @@ pub(crate) fn read_storage_settings(reader: &mut Reader, channel: &mut Channel) 
         let queue = match reader.u8()? {
             HISTORY => None,
             QUEUE => Some(read_queue(reader)?),
-            kind @ (QUEUE_WITH_FEATURES | QUEUE_WITH_LIMITS) => Some(read_queue_with_features(reader, kind)?),
+            kind @ QUEUE_WITH_FEATURES..=QUEUE_WITH_GROUPS => Some(read_queue_with_features(reader, kind)?),
             _ => return None,
         };
         if queue.is_some() {
@@ -291,7 +305,7 @@ fn read_lease_limits(reader: &mut Reader) -> Option<LeaseLimits> {
         (concurrency, Some(count), Some(period_ms)) => {
             Some(LeaseLimits { concurrency, rate: Some(Rate { count, period_ms }) })
         }
-        (concurrency @ Some(_), None, None) => Some(LeaseLimits { concurrency, rate: None }),
+        (concurrency, None, None) => Some(LeaseLimits { concurrency, rate: None }),
         _ => None,
     }
 }
@@ -302,9 +316,13 @@ fn read_queue_with_features(reader: &mut Reader, kind: u8) -> Option<QueueSettin
         "" => None,
         text => Some(ChannelText::parse(text)?),
     };
-    let lease_limits = if kind == QUEUE_WITH_LIMITS { read_lease_limits(reader)? } else { LeaseLimits::NONE };
-    let features = QueueFeatures { group_limit, own_tasks, dead_letters, lease_limits };
-    (features != QueueFeatures::NONE).then_some(QueueSettings { features, ..queue })
+    let lease_limits = if kind >= QUEUE_WITH_LIMITS { read_lease_limits(reader)? } else { LeaseLimits::NONE };
+    let mut features = QueueFeatures { group_limit, own_tasks, dead_letters, lease_limits, ..QueueFeatures::NONE };
+    if kind == QUEUE_WITH_GROUPS {
+        features.is_unordered = reader.flag()?;
+        features.group_size = NonZeroU32::new(u32::from_le_bytes(reader.array()?));
+    }
+    (queue_kind(&features) == kind).then_some(QueueSettings { features, ..queue })
 }
 
 #[cfg(test)]

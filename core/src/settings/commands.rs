@@ -39,6 +39,7 @@ pub enum Subcommand {
     Settings,
     Recheck,
     TestServer,
+    Schedules,
 }
 
 impl Subcommand {
@@ -68,6 +69,7 @@ impl Subcommand {
         (Subcommand::Work, "work", "run a command for each task of a work queue"),
         (Subcommand::Tasks, "tasks", "manage the tasks of a work queue, or pause it"),
         (Subcommand::Dead, "dead", "list, retry or discard a work queue's dead letters"),
+        (Subcommand::Schedules, "schedules", "list, set or delete recurring tasks"),
         (Subcommand::Health, "health", "check whether a node is ready"),
         (Subcommand::Connections, "connections", "list connected clients"),
         (Subcommand::Recheck, "recheck", "ask the backend again for users' rights"),

@@ -73,6 +73,11 @@ impl<'j> Node<'j> {
         self.json.starts_with('{')
     }
 
+    /// The value as it was written.
+    pub(super) fn json(&self) -> &'j str {
+        self.json
+    }
+
     pub(super) fn value(&self) -> Result<Value, String> {
         serde_json::from_str(self.json).map_err(|error| self.error(error))
     }

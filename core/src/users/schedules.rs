@@ -1,9 +1,10 @@
-//! `WRS_SCHEDULES`: the tasks that are added to work queues at fixed times.
+//! Schedules, which add tasks to work queues at fixed times. They come from `WRS_SCHEDULES`, or from a request with the same fields.
 
 use std::fmt::Write;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use wrs_storage::protocol::ScheduleDefinition;
 
 use super::digest;
 use super::json::Node;
@@ -17,7 +18,6 @@ use crate::model::pattern::Pattern;
 use crate::settings::Config;
 
 const SCHEDULES_MAX: usize = 1_000;
-const GROUP_PREFIX: &str = "schedule:";
 /// How many runs of each schedule `wrs check` prints.
 const PREVIEW_RUNS: usize = 3;
 
@@ -28,24 +28,86 @@ pub(crate) struct Schedule {
     /// The expression as it was written.
     pub(crate) cron: String,
     pub(crate) timetable: Timetable,
-    pub(crate) data: Option<Value>,
+    /// In JSON.
+    pub(crate) data: Option<String>,
     /// Why the expression may not mean what its author expects. It starts with its path.
-    warning: Option<String>,
+    pub(crate) warning: Option<String>,
 }
 
 impl Schedule {
+    /// Parses the body of `PUT /schedules/{name}`.
+    pub(crate) fn of_request(
+        name: String,
+        body: &str,
+        namespaces: &Namespaces,
+        config: &Config,
+    ) -> Result<Self, String> {
+        let example = r#"a JSON object such as {"queue":"jobs:reports","cron":"0 3 * * *"}"#;
+        if !body.starts_with('{') {
+            return Err(format!("the body must be {example}"));
+        }
+        let node = Node::root(body)?;
+        // A client may send back what it has read.
+        let [queue, cron, zone, data, ..] = node.fields([
+            "queue",
+            "cron",
+            "timezone",
+            "data",
+            "name",
+            "next",
+            "last",
+            "lastState",
+            "source",
+            "disabled",
+        ])?;
+        // The text is kept, because a value would round large numbers.
+        let data = data.and_then(Node::non_null).map(|data| data.json().to_owned());
+        Schedule::new(name, &node, [queue, cron, zone], data, namespaces, config)
+    }
+
+    /// Returns `None` if this version cannot evaluate the definition.
+    pub(crate) fn of_stored(definition: ScheduleDefinition) -> Option<Self> {
+        let ScheduleDefinition { name, queue, cron, timezone, data, .. } = definition;
+        let timetable = Timetable::parse(text::value(&cron)).ok()?.in_zone(&timezone)?;
+        Some(Schedule { name, queue: ChannelName::parse(&queue).ok()?, cron, timetable, data, warning: None })
+    }
+
+    pub(crate) fn to_stored(&self) -> ScheduleDefinition {
+        ScheduleDefinition {
+            name: self.name.clone(),
+            queue: self.queue.to_string(),
+            cron: self.cron.clone(),
+            timezone: self.timetable.zone().to_owned(),
+            data: self.data.clone(),
+            digest: self.definition(),
+        }
+    }
+
+    /// Parses a table of the configuration.
     fn parse(name: String, node: &Node, namespaces: &Namespaces, config: &Config) -> Result<Self, String> {
+        if !node.is_object() {
+            return Err(node.expected("a table with a name, such as [schedules.nightly]"));
+        }
+        let [queue, cron, zone, data] = node.fields(["queue", "cron", "timezone", "data"])?;
+        let data = data.and_then(Node::non_null).map(|data| data.value()).transpose()?;
+        Schedule::new(name, node, [queue, cron, zone], data.map(|data| data.to_string()), namespaces, config)
+    }
+
+    fn new(
+        name: String,
+        node: &Node,
+        fields: [Option<Node>; 3],
+        data: Option<String>,
+        namespaces: &Namespaces,
+        config: &Config,
+    ) -> Result<Self, String> {
         if !is_valid_name(&name) {
             return Err(node.error(format_args!(
                 "invalid name; use 1 to {NAME_BYTES_MAX} of the characters A-Z a-z 0-9 _ - . : as in \"nightly\". The names \
                  open, error and wrs.* are reserved"
             )));
         }
-        if !node.is_object() {
-            return Err(node.expected("a table with a name, such as [schedules.nightly]"));
-        }
-        let fields = node.fields(["queue", "cron", "timezone", "data"])?;
-        let [queue, cron, zone, data] = fields.map(|field| field.and_then(Node::non_null));
+        let [queue, cron, zone] = fields.map(|field| field.and_then(Node::non_null));
         let queue = queue.ok_or_else(|| node.error("queue is missing, such as \"jobs:reports\""))?;
         let cron = cron.ok_or_else(|| node.error("cron is missing, such as \"0 3 * * *\""))?;
         let (queue, expression) = (parse_queue(&queue, namespaces)?, cron.text());
@@ -58,7 +120,6 @@ impl Schedule {
                 timetable.in_zone(text::value(name))
             })?;
         }
-        let data = data.map(|data| data.value()).transpose()?;
         let warning = timetable.differs_from_crontab().then(|| {
             cron.error(format_args!(
                 "{:?} runs on the days that match either day field, but crontab requires both if one starts with \"*\". \
@@ -82,7 +143,7 @@ impl Schedule {
     }
 
     pub(crate) fn group(&self) -> String {
-        format!("{GROUP_PREFIX}{}", self.name)
+        ScheduleDefinition::group(&self.name)
     }
 
     /// The task of the run that is due at this time.
@@ -106,7 +167,7 @@ fn parse_queue(node: &Node, namespaces: &Namespaces) -> Result<ChannelName, Stri
     }
 }
 
-/// All schedules of a node.
+/// The schedules in a node's configuration.
 #[derive(Default, Debug)]
 pub(crate) struct Schedules(BoxedMap<String, Arc<Schedule>>);
 
@@ -143,6 +204,14 @@ impl Schedules {
         self.0.is_empty()
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&Arc<Schedule>> {
+        self.0.get(name)
+    }
+
     /// Iterates in the order of the names.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Schedule>> {
         self.0.values()
@@ -159,13 +228,14 @@ impl Schedules {
 
     /// Whether the runs of a schedule have this group in this queue.
     pub(crate) fn owns_group(&self, queue: Option<&ChannelName>, group: &str) -> bool {
-        group.strip_prefix(GROUP_PREFIX).is_some_and(|name| self.owns_name(queue, name))
+        group.strip_prefix(ScheduleDefinition::GROUP_PREFIX).is_some_and(|name| self.owns_name(queue, name))
     }
 
     /// The digest by which nodes compare their schedules. It is 0 without any.
     pub(crate) fn digest(&self) -> u64 {
         let fields = |schedule: &Arc<Schedule>| {
-            json!([schedule.name, schedule.queue.as_str(), schedule.definition(), schedule.data])
+            let data = schedule.data.as_deref().and_then(|data| serde_json::from_str::<Value>(data).ok());
+            json!([schedule.name, schedule.queue.as_str(), schedule.definition(), data])
         };
         if self.is_empty() { 0 } else { digest::digest(self.iter().map(fields).collect()) }
     }

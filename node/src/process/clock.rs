@@ -35,6 +35,8 @@ impl WallClock {
             return None;
         }
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        // The shard takes this for the time at `now`. If the thread was preempted since, its clock would be ahead, and timers early.
+        let since_epoch = since_epoch.saturating_sub(self::now().since(now));
         self.next_second = now + (Duration::from_secs(1) - Duration::from_nanos(since_epoch.subsec_nanos().into()));
         Some(Input::Clock { since_epoch })
     }

@@ -18,7 +18,10 @@ pub(crate) fn restore(request: &RestoreRequest) -> Result<String, String> {
     let mut random = Random::from_key(key);
     let node = NodeId(random.bits().max(1));
     let target = NewDirectory::create(request.target())?;
-    let store = Restore::new(PartitionDirectory::new(request.target()), random.bits());
+    let mut store = Restore::new(PartitionDirectory::new(request.target()), random.bits());
+    if request.disables_hooks() {
+        store.disable_schedules();
+    }
     let (mut contents, partition, mut description) = match request.source_directory() {
         Some(path) => from_directory(path, store, node).map_err(|why| format!("{}: {why}", path.display()))?,
         None => from_backup(request, store, node)?,

@@ -10,7 +10,7 @@ use crate::api::inspection::PusherInspection;
 use crate::api::operator::OperatorCall;
 use crate::api::queue::QueueAction;
 use crate::api::revocations::RevocationCall;
-use crate::api::route::{ChannelCall, Multiplexed, Route};
+use crate::api::route::{ChannelCall, Multiplexed, Route, ScheduleCall};
 use crate::api::{HookCall, PusherCall, PusherOperation};
 use crate::web::Page;
 
@@ -89,7 +89,10 @@ pub(crate) static TABLE: &[Row] = &[
     row(Post, "/channels/{id}/resume", Lease, |p| p.queue(QueueAction::Resume))
         .guard(Performs(Post, "/channels/{id}/dead/all/retry"))
         .unmetered(),
-    row(Get, "/schedules", Operator, |_| Ok(Route::ListSchedules)).unmetered(),
+    row(Get, "/schedules", Operator, |_| Ok(Route::Schedules(ScheduleCall::List))).unmetered(),
+    row(Get, "/schedules/{name}", Operator, |p| Ok(Route::Schedules(ScheduleCall::Get(p.first())))).unmetered(),
+    row(Put, "/schedules/{name}", Operator, |p| Ok(Route::Schedules(ScheduleCall::Put(p.first())))).unmetered(),
+    row(Delete, "/schedules/{name}", Operator, |p| Ok(Route::Schedules(ScheduleCall::Delete(p.first())))).unmetered(),
 
     // Channels and their tokens.
     row(Get, "/channels", Lease, |p| p.list_channels()),

@@ -9,7 +9,7 @@ use crate::broker::bus::calls::Caller;
 use crate::broker::bus::interface::{ShardAddr, Tag};
 use crate::broker::consumers::webhooks::log::DeliveryEvent;
 use crate::context::Cx;
-use crate::model::storage::{Overview, StorageRequest};
+use crate::model::storage::{Overview, ScheduleRequest, StorageRequest};
 use crate::peer_message::{HookState, LinkMessage, Ticket};
 use crate::users::schedules::Schedules;
 use crate::webhook::{CallId, HookId, UrlRequest};
@@ -30,9 +30,9 @@ impl Broker {
         self.store.partition_mut().request(&mut self.shared.bus(cx), tag, channel, request);
     }
 
-    /// Like [`Broker::storage_request`], for the last runs of the schedules that have these queues and groups.
-    pub(crate) fn request_last_runs(&mut self, cx: &mut Cx, tag: Tag, schedules: Vec<(ChannelId, String)>) {
-        self.store.partition_mut().query_last_runs(&mut self.shared.bus(cx), tag, schedules);
+    /// Like [`Broker::storage_request`], for schedules.
+    pub(crate) fn schedule_request(&mut self, cx: &mut Cx, tag: Tag, request: ScheduleRequest) {
+        self.store.partition_mut().schedule_request(&mut self.shared.bus(cx), tag, request);
     }
 
     /// Whether this shard owns a channel in the current epoch.

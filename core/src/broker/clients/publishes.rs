@@ -28,6 +28,7 @@ use crate::broker::bus::{Bus, Deferred, Recipient};
 use crate::broker::directory::forwarding::Recipients;
 use crate::broker::directory::{forwarding, usage};
 use crate::broker::history::NumberedBatch;
+use crate::broker::history::request::Author;
 use crate::broker::history::stream_end::{REFUSED_OFFSET, outcome_unknown};
 use crate::broker::router::export::export;
 use crate::broker::router::table::FirstHop;
@@ -270,7 +271,9 @@ impl Publishes {
         {
             return None;
         }
-        self.send_once(bus, publisher.tag, sender, first_hop, options, messages)
+        let grant = &publisher.grant;
+        let author = Author { is_backend: !grant.is_by_rights(), is_restricted: grant.check_manager().is_err() };
+        self.send_once(bus, publisher.tag, sender, first_hop, BatchOptions { author, ..options }, messages)
     }
 
     /// Sends a batch, after a check of its idempotency keys if it needs one. A history checks the keys itself. An echo needs no check,

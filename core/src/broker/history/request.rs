@@ -1,7 +1,7 @@
 //! The requests that a shard queues for the disk and Redis stores of histories. Requests for in-memory histories go to their primary
 //! instead.
 
-use wrs_storage::protocol::GroupRun;
+use wrs_storage::protocol::{GroupRun, Wait};
 
 use super::NumberedBatch;
 use crate::auth::account::Account;
@@ -10,14 +10,24 @@ use crate::base::id::ChannelId;
 use crate::codec::trace::TraceContext;
 use crate::peer_message::{Ticket, Wanted};
 
+/// Who has published a batch. The default stands for a client whose messages have no options, and only its own user.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Author {
+    /// Whether it has a token of the channel or the API token, rather than the rights of a user.
+    pub(in crate::broker) is_backend: bool,
+    /// Whether it may not manage the channel.
+    pub(in crate::broker) is_restricted: bool,
+}
+
 /// The options of a batch in a work queue.
 #[derive(Debug, Default)]
 pub(in crate::broker) struct TaskOptions {
-    pub(in crate::broker) delay_ms: u64,
+    pub(in crate::broker) author: Author,
+    pub(in crate::broker) wait: Wait,
     pub(in crate::broker) groups: Vec<GroupRun>,
     pub(in crate::broker) replaces: bool,
-    /// `delay_ms` and `replaces` of each task after the first. It is empty unless separate publishes were joined.
-    pub(in crate::broker) later: Vec<(u64, bool)>,
+    /// `wait` and `replaces` of each task after the first. It is empty unless separate publishes were joined.
+    pub(in crate::broker) later: Vec<(Wait, bool)>,
     /// The trace contexts: none, one for all tasks, or one for each task.
     pub(in crate::broker) traces: Vec<Option<TraceContext>>,
 }

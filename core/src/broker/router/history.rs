@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use wrs_storage::protocol::{GroupRun, StrictKeys};
+use wrs_storage::protocol::{GroupRun, StrictKeys, Wait};
 
 use super::{Router, Sender};
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::broker::history::Batch;
-use crate::broker::history::request::{StoreRequest, TaskOptions};
+use crate::broker::history::request::{Author, StoreRequest, TaskOptions};
 use crate::broker::router::table::SlotIndex;
 use crate::codec::batch_keys::BatchKeys;
 use crate::codec::encoding::{Encoding, HistoryPosition};
@@ -26,7 +26,7 @@ const IDLE_REQUESTS: usize = 64;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Placement<'a> {
     /// How long it waits before a worker can take it.
-    pub(crate) delay_ms: u64,
+    pub(crate) wait: Wait,
     pub(crate) group: Option<&'a str>,
     /// Whether it takes the place of its group's last task.
     pub(crate) replaces: bool,
@@ -40,6 +40,8 @@ pub(crate) struct BatchOptions<'a> {
     pub(crate) message_keys: &'a [u128],
     /// For numbered keys and for retries. It excludes `message_keys`.
     pub(crate) strict_keys: Option<&'a StrictKeys>,
+    /// The broker sets it from the publisher's grant.
+    pub(crate) author: Author,
     /// In a work queue, the placement of the first task.
     pub(crate) placement: Placement<'a>,
     /// One for each further task. If it is empty, all tasks have the name and the placement of the first.
@@ -78,7 +80,7 @@ impl BatchOptions<'_> {
 
     #[inline]
     fn for_tasks(&self, batch: &Batch) -> TaskOptions {
-        let (Placement { delay_ms, group, replaces }, later) = (self.placement, self.later_placements);
+        let (Placement { wait, group, replaces }, later) = (self.placement, self.later_placements);
         let mut groups = Vec::new();
         if group.is_some() || later.iter().any(|task| task.group.is_some()) {
             let count = if later.is_empty() { frame::count(BatchKeys::split(&batch.frames).1) } else { 1 };
@@ -88,8 +90,8 @@ impl BatchOptions<'_> {
                 GroupRun::push(&mut groups, task.group);
             }
         }
-        let later = later.iter().map(|task| (task.delay_ms, task.replaces)).collect();
-        TaskOptions { delay_ms, groups, replaces, later, traces: self.traces.to_vec() }
+        let later = later.iter().map(|task| (task.wait, task.replaces)).collect();
+        TaskOptions { author: self.author, wait, groups, replaces, later, traces: self.traces.to_vec() }
     }
 }
 

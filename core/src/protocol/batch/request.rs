@@ -37,14 +37,14 @@ use crate::protocol::joining::{Candidate, Joiner};
 use crate::protocol::keys::StoredKeys;
 use crate::protocol::refusal_state::Caller;
 use crate::protocol::request::{
-    channel, check_delay, check_task_name, message_meta, not_serving, refuse_task_options, task_group,
+    channel, check_task_name, check_wait, message_meta, not_serving, refuse_task_options, task_group,
 };
 use crate::users::{Access, NOTHING, Principal};
 
 /// The work of a delivery to one subscriber, in bytes copied.
 const DELIVERY_WORK: usize = 512;
 
-const NOBODY: Receipt = Receipt { cursor: None, clients: 0, group: None };
+const NOBODY: Receipt = Receipt { cursor: None, clients: 0, at: None, group: None };
 
 #[derive(Debug)]
 enum State {
@@ -267,7 +267,7 @@ impl Batch {
             // The channel can appear before its creation is confirmed. Earlier pairs must not be overtaken.
             (_, ChannelRef::Name(name)) if self.absent.get(&name).is_some() => return Ok(Started::Absent(name)),
             (Access::Create(name), _) if io.broker.can_publish_without_channel(&name) => {
-                refuse_task_options(entry.delay_ms, entry.group.as_ref(), entry.replaces)?;
+                refuse_task_options(entry.wait, entry.group.as_ref(), entry.replaces)?;
                 let message = std::iter::once((entry.kind, &entry.payload[..]));
                 let keys = StoredKeys::of_absent(io, (principal, &name), entry.key, self.request.wants_strict_keys);
                 let (client, batch) = ((ID, *conn, *from), (keys.options(), meta.borrowed()));
@@ -277,8 +277,8 @@ impl Batch {
             (Access::Create(name), _) => return Ok(Started::Absent(name)),
             (Access::Granted(grant), _) => grant,
         };
-        let BatchEntry { ref payload, key, delay_ms, replaces, .. } = *entry;
-        check_delay(io.broker, &grant, delay_ms)?;
+        let BatchEntry { ref payload, key, wait, replaces, .. } = *entry;
+        check_wait(io.broker, &grant, wait)?;
         check_task_name(io.broker, &grant, meta.name.as_deref())?;
         let group = task_group(io, &grant, (entry.group.as_ref(), replaces), || principal.has_api_token())?;
         match FirstHop::for_channel(channel(io.broker, grant.channel())?) {
@@ -313,7 +313,7 @@ impl Batch {
         let later = followers.map(candidate);
         let later_placements: Vec<_> = later.clone().map(Candidate::placement).collect();
         let options = BatchOptions {
-            placement: Placement { delay_ms, group: group.as_deref(), replaces },
+            placement: Placement { wait, group: group.as_deref(), replaces },
             later_placements: &later_placements,
             traces: &traces,
             is_receipt_first: self.is_single(),
@@ -333,7 +333,8 @@ impl Batch {
                 for (pair, later) in append.pairs().zip((0..=append.followers.len() as u64).rev()) {
                     let cursor = end.map(|end| Cursor { offset: end.offset.saturating_sub(later), ..end });
                     let group = self.request.group(pair).filter(|_| append.has_group).cloned();
-                    self.settle(io, pair, Ok(Receipt { cursor, clients, group }));
+                    let at = self.request.pair(pair).and_then(|(_, entry)| entry.wait.until());
+                    self.settle(io, pair, Ok(Receipt { cursor, clients, at, group }));
                 }
             }
             // A duplicate idempotency key or a lack of room refuses the whole append.
@@ -469,13 +470,13 @@ fn fits_append<'m>(
 }
 
 fn candidate(entry: &BatchEntry) -> Candidate<'_> {
-    let BatchEntry { kind, ref payload, ref meta, key, delay_ms, ref group, replaces, .. } = *entry;
+    let BatchEntry { kind, ref payload, ref meta, key, wait, ref group, replaces, .. } = *entry;
     Candidate {
         kind,
         payload,
         meta: meta.borrowed(),
         key: key.map(|key| key.name),
-        delay_ms,
+        wait,
         group: group.as_ref(),
         replaces,
     }

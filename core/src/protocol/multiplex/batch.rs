@@ -37,9 +37,9 @@ fn plain_message(operation: &ChannelOperation) -> Option<&JsonMessage> {
 }
 
 fn candidate(message: &JsonMessage) -> Candidate<'_> {
-    let JsonMessage { kind, ref payload, ref name, key, delay_ms, ref group, replaces, .. } = *message;
+    let JsonMessage { kind, ref payload, ref name, key, wait, ref group, replaces, .. } = *message;
     let meta = MetaRef { user: None, name: name.as_deref() };
-    Candidate { kind, payload, meta, key, delay_ms, group: group.as_ref(), replaces }
+    Candidate { kind, payload, meta, key, wait, group: group.as_ref(), replaces }
 }
 
 /// The publishes of a batch. It is empty for a single one.
@@ -174,7 +174,8 @@ impl Session<'_, '_> {
             let Some(id) = operation.id() else { continue };
             let cursor = end.map(|end| Cursor { offset: end.offset.saturating_sub(later), ..end });
             let group = plain_message(operation).and_then(|message| message.group.as_deref()).filter(|_| has_groups);
-            self.client.format.behavior.put_event(&mut out, &Event::Receipt { id, cursor, clients, group });
+            let at = plain_message(operation).and_then(|message| message.wait.until());
+            self.client.format.behavior.put_event(&mut out, &Event::Receipt { id, cursor, clients, group, at });
         }
         if !out.is_empty() {
             self.send_encoded(out.freeze());

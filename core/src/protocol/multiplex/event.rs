@@ -150,6 +150,8 @@ pub(super) enum Event<'a> {
         clients: u64,
         #[serde(skip_serializing_if = "Option::is_none")]
         group: Option<&'a str>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        at: Option<u64>,
     },
     /// The reply of a worker. Only a format that makes requests encodes the payload.
     Reply {
@@ -306,7 +308,7 @@ mod tests {
                 r#"{"event":"open","id":1,"channel":"room:42","cursor":"q8Zt1LmC-183","resume":"exact","lost":0}"#,
             ),
             (
-                Event::Receipt { id: id("2"), cursor: Some(cursor(185)), clients: 2, group: None },
+                Event::Receipt { id: id("2"), cursor: Some(cursor(185)), clients: 2, group: None, at: None },
                 r#"{"event":"ok","id":2,"cursor":"q8Zt1LmC-185","clients":2}"#,
             ),
             (Event::Ok { id: id(r#""a""#) }, r#"{"event":"ok","id":"a"}"#),

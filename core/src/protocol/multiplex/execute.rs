@@ -226,8 +226,8 @@ impl Session<'_, '_> {
             (Stage::Subscribing { reply, channel, .. }, Notification::Rejected(rejection)) => {
                 self.fail_on(&reply, &channel, rejection.into());
             }
-            (Stage::Publishing { reply, group, .. }, Notification::Published { cursor, clients }) => {
-                self.send_receipt(&reply, cursor, clients, group.as_deref());
+            (Stage::Publishing { reply, group, at, .. }, Notification::Published { cursor, clients }) => {
+                self.send_receipt(&reply, cursor, clients, group.as_deref(), at);
             }
             (Stage::Publishing { reply: Reply::Batch(operations), .. }, Notification::BatchRefused) => {
                 self.publish_singly(operations)

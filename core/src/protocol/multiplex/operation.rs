@@ -140,6 +140,7 @@ struct Fields<'a> {
     state: Option<&'a RawValue>,
     resent: Option<&'a RawValue>,
     replace: Option<&'a RawValue>,
+    at: Option<&'a RawValue>,
 }
 
 /// Parses a text frame. `now` is the time since the Unix epoch.
@@ -232,9 +233,9 @@ impl Fields<'_> {
             "unsubscribe" => ChannelAction::Unsubscribe,
             "state" => ChannelAction::State(read_value(self.state)?),
             "publish" => {
-                let Fields { data, kind, name, key, resent, delay, group, replace, .. } = *self;
+                let Fields { data, kind, name, key, resent, delay, at, group, replace, .. } = *self;
                 ChannelAction::Publish(JsonMessage::parse(
-                    MessageFields { data, kind, name, key, resent, delay, group, replace },
+                    MessageFields { data, kind, name, key, resent, delay, at, group, replace },
                     config,
                 )?)
             }
@@ -369,7 +370,10 @@ mod tests {
     #[test]
     fn a_publish_keeps_its_name_key_delay_and_pipeline() {
         let message = published(r#""data":1,"name":"typing","key":"k1","delay":"2s""#);
-        assert_eq!((message.name.as_deref(), message.key.is_some(), message.delay_ms), (Some("typing"), true, 2_000));
+        assert_eq!(
+            (message.name.as_deref(), message.key.is_some(), message.wait),
+            (Some("typing"), true, wrs_storage::protocol::Wait::For(2_000))
+        );
         let last = channel_operation(r#"{"op":"publish","channel":"a:b","data":1,"pipeline":4294967295}"#);
         assert_eq!(last.pipeline, Some(NonZeroU32::MAX));
     }

@@ -24,7 +24,7 @@ use crate::model::pattern::Pattern;
 use crate::model::refusal::PublishError;
 use crate::protocol::io::Io;
 use crate::protocol::keys::StoredKeys;
-use crate::protocol::request::{check_delay, check_task_name, message_meta, refuse_task_options, task_group};
+use crate::protocol::request::{check_task_name, check_wait, message_meta, refuse_task_options, task_group};
 use crate::users::Access;
 
 impl Session<'_, '_> {
@@ -42,7 +42,7 @@ impl Session<'_, '_> {
         let grant = match access {
             Access::Granted(grant) => grant,
             Access::Create(name) if self.io.broker.can_publish_without_channel(&name) => {
-                refuse_task_options(message.delay_ms, message.group.as_ref(), message.replaces)?;
+                refuse_task_options(message.wait, message.group.as_ref(), message.replaces)?;
                 let user = self.client.principal.identity().map(|identity| &**identity.user());
                 let meta = MetaRef { user, name: message.name.as_deref() };
                 let message = std::iter::once((message.kind, &message.payload[..]));
@@ -51,14 +51,14 @@ impl Session<'_, '_> {
                 let keys = StoredKeys::of_absent(self.io, (principal, &name), key, self.client.wants_strict_keys);
                 let batch = (keys.options(), meta);
                 match self.io.broker.publish_absent(&mut self.io.cx, client, (&name, principal), batch, message)? {
-                    None => self.send_receipt(&operation.reply, None, 0, None),
+                    None => self.send_receipt(&operation.reply, None, 0, None, None),
                     Some(publisher) => {
                         let key = publisher.tag.key;
                         let reply = Self::take_reply(operation);
                         let channel = ChannelRef::Name(name);
                         self.begin_request(
                             key,
-                            Stage::Publishing { reply, channel, publisher, group: None },
+                            Stage::Publishing { reply, channel, publisher, group: None, at: None },
                             false,
                             REQUEST_TIMEOUT,
                         );
@@ -74,7 +74,7 @@ impl Session<'_, '_> {
         let kind = message.kind;
         let payload = &message.payload[..];
         // A work queue has no subscriptions, so its tasks are always published as a batch.
-        check_delay(self.io.broker, &grant, message.delay_ms)?;
+        check_wait(self.io.broker, &grant, message.wait)?;
         check_task_name(self.io.broker, &grant, meta.name)?;
         let has_api_token = || self.client.principal.has_api_token();
         let group = task_group(self.io, &grant, (message.group.as_ref(), message.replaces), has_api_token)?;
@@ -99,7 +99,7 @@ impl Session<'_, '_> {
         let later_placements = joined.later_placements(self.io, &grant);
         let keys = StoredKeys::of_batch(self.io, &grant, key, joined.later_keys(), self.client.wants_strict_keys);
         let options = BatchOptions {
-            placement: Placement { delay_ms: message.delay_ms, group: group.as_deref(), replaces: message.replaces },
+            placement: Placement { wait: message.wait, group: group.as_deref(), replaces: message.replaces },
             later_placements: &later_placements,
             is_counted: self.client.queue.as_ref().is_some_and(|queue| queue.is_repeating(&operation.channel)),
             ..keys.options()
@@ -115,8 +115,9 @@ impl Session<'_, '_> {
         let channel = operation.channel.clone();
         let blocks = sender.is_some() || operation.pipeline.is_some() || keys.are_per_message();
         let group = group.or_else(|| later_placements.iter().find_map(|task| task.group).map(Into::into));
+        let at = message.wait.until();
         let stage =
-            Stage::Publishing { reply: joined.into_reply(Self::take_reply(operation)), channel, publisher, group };
+            Stage::Publishing { reply: joined.into_reply(Self::take_reply(operation)), channel, publisher, group, at };
         self.begin_request(key, stage, blocks, REQUEST_TIMEOUT);
         Ok(Started::Done)
     }
@@ -142,9 +143,16 @@ impl Session<'_, '_> {
         }
     }
 
-    pub(super) fn send_receipt(&mut self, reply: &Reply, cursor: Option<Cursor>, clients: u64, group: Option<&str>) {
+    pub(super) fn send_receipt(
+        &mut self,
+        reply: &Reply,
+        cursor: Option<Cursor>,
+        clients: u64,
+        group: Option<&str>,
+        at: Option<u64>,
+    ) {
         match reply {
-            Reply::Frame(Some(id)) => self.send(&Event::Receipt { id, cursor, clients, group }),
+            Reply::Frame(Some(id)) => self.send(&Event::Receipt { id, cursor, clients, group, at }),
             Reply::Batch(operations) => self.send_receipts(operations, cursor, clients, group.is_some()),
             _ => {}
         }

@@ -37,6 +37,7 @@ impl Session<'_, '_> {
             channel: operation.channel.clone(),
             publisher,
             group: None,
+            at: None,
         };
         self.begin_request(key, stage, false, REQUEST_TIMEOUT);
         Ok(Started::Done)

@@ -172,6 +172,8 @@ pub(super) enum Stage {
         publisher: Publisher,
         /// The group of a task, which its receipt repeats. For a batch it is that of any task, and each receipt has its own.
         group: Option<std::sync::Arc<str>>,
+        /// The `at` of a single task, which its receipt repeats too.
+        at: Option<u64>,
     },
     /// The JWT key set, a later iteration of the event loop or the backend, after which this token is verified.
     Keys(OperationId, String, MayWait),

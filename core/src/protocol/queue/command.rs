@@ -4,8 +4,8 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use wrs_storage::protocol::Operation;
 
-use crate::api::queue::{DELAY, LEASE_FOR, LeaseText, nack};
-use crate::api::task_results;
+use crate::api::queue::{LEASE_FOR, LeaseText, nack, release};
+use crate::api::{task_results, wait};
 use crate::codec::message::Kind;
 
 const NOT_A_COMMAND: &str = r#"expected {"ack":LEASE}, {"nack":LEASE}, {"extend":LEASE} or {"release":LEASE}; to add tasks, connect with pull=false"#;
@@ -21,6 +21,8 @@ struct Fields<'a> {
     stack: Option<String>,
     #[serde(borrow)]
     delay: Option<&'a RawValue>,
+    at: Option<&'a RawValue>,
+    pause: Option<bool>,
     dead: Option<bool>,
     #[serde(rename = "for")]
     lease_for: Option<&'a RawValue>,
@@ -42,10 +44,14 @@ pub(super) fn parse(kind: Kind, payload: &[u8]) -> Result<Operation, &'static st
     }
     let lease = |text| LeaseText::parse(text).ok_or("invalid lease");
     let fields: Fields = serde_json::from_slice(payload).map_err(|_| NOT_A_COMMAND)?;
-    let delay_ms = |delay: Option<&RawValue>| {
-        let millis = DELAY.in_field(delay.map(RawValue::get));
-        millis.map_err(|_| r#""delay" must be a duration from 0 to "30d" with a unit, such as "600s" or "600ms""#)
-    };
+    let wait =
+        wait::in_fields(fields.delay.map(RawValue::get), fields.at.map(RawValue::get)).map_err(|_| match fields.at {
+            Some(_) => r#""at" must be a time with an offset, such as "2027-01-31T12:00:00Z", and excludes "delay""#,
+            None => r#""delay" must be a duration from 0 to "366d" with a unit, such as "600s" or "600ms""#,
+        });
+    if fields.release.is_none() && fields.pause.is_some() {
+        return Err("only a release can pause the queue");
+    }
     if [fields.ack, fields.nack, fields.extend, fields.release].iter().flatten().count() > 1 {
         return Err(NOT_A_COMMAND);
     }
@@ -53,20 +59,29 @@ pub(super) fn parse(kind: Kind, payload: &[u8]) -> Result<Operation, &'static st
         return Err("only an ack can have a result");
     }
     match fields {
-        Fields { ack: Some(text), delay: None, dead: None, error: None, stack: None, lease_for: None, .. } => {
-            Ok(task_results::ack(
-                lease(text)?,
-                fields.result.map(task_results::checked),
-                fields.result_omitted == Some(true),
-            ))
+        Fields {
+            ack: Some(text),
+            delay: None,
+            at: None,
+            dead: None,
+            error: None,
+            stack: None,
+            lease_for: None,
+            ..
+        } => Ok(task_results::ack(
+            lease(text)?,
+            fields.result.map(task_results::checked),
+            fields.result_omitted == Some(true),
+        )),
+        Fields { nack: Some(text), dead, error, stack, lease_for: None, .. } => {
+            Ok(nack(lease(text)?, wait?, dead.unwrap_or(false), error, stack))
         }
-        Fields { nack: Some(text), delay, dead, error, stack, lease_for: None, .. } => {
-            Ok(nack(lease(text)?, delay_ms(delay)?, dead.unwrap_or(false), error, stack))
+        Fields { release: Some(text), pause, dead: None, error: None, stack: None, lease_for: None, .. } => {
+            release(lease(text)?, wait?, pause == Some(true)).ok_or(r#""pause" needs a "delay" or an "at""#)
         }
-        Fields { release: Some(text), delay, dead: None, error: None, stack: None, lease_for: None, .. } => {
-            Ok(Operation::GiveBack { lease: lease(text)?, delay_ms: delay_ms(delay)?.unwrap_or(0) })
-        }
-        Fields { extend: Some(text), delay: None, dead: None, error: None, stack: None, lease_for, .. } => {
+        Fields {
+            extend: Some(text), delay: None, at: None, dead: None, error: None, stack: None, lease_for, ..
+        } => {
             let lease_ms = LEASE_FOR.in_field(lease_for.map(RawValue::get)).map_err(
                 |_| r#""for" must be a duration from "1s" to "12h" with a unit, such as "600s" or "1500ms""#,
             )?;

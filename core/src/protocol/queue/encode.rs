@@ -1,4 +1,4 @@
-//! Encodes the tasks, dead letters and schedules of work queues as JSON.
+//! Encodes the tasks and dead letters of work queues as JSON.
 
 use std::fmt::{self, Write};
 
@@ -6,8 +6,7 @@ use ::http::StatusCode;
 use bytes::{BufMut, BytesMut};
 use serde_json::{Value, json};
 use wrs_storage::protocol::{
-    Blob, Cursor, DeadReason, Ending, Execution, LastRun, ListPosition, RunState, Task, TaskInfo, TaskList, TaskResult,
-    TaskStatus,
+    Blob, Cursor, DeadReason, Ending, Execution, ListPosition, Task, TaskInfo, TaskList, TaskResult, TaskStatus,
 };
 
 use crate::api::Response;
@@ -15,7 +14,6 @@ use crate::api::problem::{Problem, default_code};
 use crate::api::queue::{LeaseText, position_text, task_cursor};
 use crate::codec::meta::MetaRef;
 use crate::codec::{object, trace};
-use crate::users::schedules::{Schedule, Schedules};
 
 fn put(out: &mut BytesMut, text: fmt::Arguments) {
     let written = out.write_fmt(text);
@@ -62,11 +60,11 @@ pub(super) fn reason_text(reason: DeadReason) -> &'static str {
     }
 }
 
-fn state_text(status: TaskStatus) -> &'static str {
+pub(super) fn state_text(status: TaskStatus) -> &'static str {
     match status {
         TaskStatus::Ready => "ready",
         TaskStatus::Blocked => "blocked",
-        TaskStatus::Delayed { .. } => "delayed",
+        TaskStatus::Delayed { .. } | TaskStatus::DelayedUntil(_) => "delayed",
         TaskStatus::Leased { .. } => "leased",
         TaskStatus::Dead(_) => "dead",
         TaskStatus::Finished(Ending::Succeeded) => "succeeded",
@@ -97,6 +95,7 @@ fn put_info(out: &mut BytesMut, task: &TaskInfo, now: u64) {
         TaskStatus::Delayed { remaining_ms } => {
             put(out, format_args!(r#""due":{},"#, now.saturating_add(remaining_ms)))
         }
+        TaskStatus::DelayedUntil(due) => put(out, format_args!(r#""due":{due},"#)),
         TaskStatus::Leased { remaining_ms } => {
             put(out, format_args!(r#""deadline":{},"#, now.saturating_add(remaining_ms)))
         }
@@ -159,28 +158,6 @@ pub(super) fn tasks_after_acks(
     }
     out.put_slice(b"]}");
     Response::json(StatusCode::OK, out)
-}
-
-/// `last_runs` is in the order of the schedules, or empty if none has run.
-pub(super) fn schedules(schedules: &Schedules, last_runs: &[LastRun], now: u64) -> Response {
-    let rows = schedules.iter().enumerate().map(|(index, schedule)| {
-        let Schedule { name, queue, cron, timetable, data, .. } = &**schedule;
-        let LastRun { due: last, state } = last_runs.get(index).copied().unwrap_or_default();
-        let state = match state {
-            RunState::Unknown => None,
-            RunState::Stored(status) => Some(state_text(status)),
-            RunState::Finished => Some("finished"),
-        };
-        let mut row = json!({
-            "name": name, "queue": queue.as_str(), "cron": cron, "timezone": timetable.zone(),
-            "next": timetable.next(now.max(last.unwrap_or(0))), "last": last, "lastState": state,
-        });
-        if let Some((row, data)) = row.as_object_mut().zip(data.clone()) {
-            row.insert("data".to_owned(), data);
-        }
-        row
-    });
-    Response::data("Success: the schedules.", &rows.collect::<Value>())
 }
 
 /// Encodes a list of tasks. The response repeats `group`, so that a client can tell that the server supports this filter.

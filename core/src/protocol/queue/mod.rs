@@ -10,33 +10,38 @@ mod push;
 mod push_request;
 mod reports;
 mod requests;
+mod schedule_progress;
+mod schedule_requests;
 mod scheduler;
 mod worker;
 mod workers;
 
 use std::time::Duration;
 
-use ::http::StatusCode;
-use wrs_storage::protocol::Operation;
+use ::http::{Method, StatusCode};
+use wrs_storage::protocol::{Operation, Wait};
 
 use super::adapter::{Adapter, NodeEvent};
 use super::io::{AdapterTimer, Io};
 use super::parked::ParkedRequests;
-use super::request::{HttpRequest, LEFT_CLUSTER};
-use crate::api::Response;
+use super::request::{HttpRequest, LEFT_CLUSTER, check_due_time, check_format_7, require_manager};
 use crate::api::parameters::switch;
 use crate::api::problem::Problem;
 use crate::api::queue::QueueCall;
+use crate::api::route::ScheduleCall;
+use crate::api::{Response, is_guarded};
 use crate::auth::grant::{Denied, Grant};
 use crate::base::error_code::ErrorCode;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::Broker;
 use crate::broker::bus::interface::{AdapterId, Key, Notification, QueueEvent, Tag};
 use crate::codec::frame::CloseCode;
+use crate::model::name::ChannelRef;
 use crate::transport::ClientInfo;
 use push::Pushes;
 use reports::Reports;
 use requests::Requests;
+use schedule_requests::ScheduleRequests;
 use scheduler::Scheduler;
 use workers::Workers;
 
@@ -54,12 +59,34 @@ fn not_confirmed() -> Problem {
     Problem::new(StatusCode::GATEWAY_TIMEOUT, detail).coded(ErrorCode::NotConfirmed)
 }
 
-/// Adds the time to a nack. Any other command stays as it is.
-fn complete_nack(broker: &Broker, mut command: Operation) -> Operation {
-    if let Operation::NackWithFailure { failure, .. } = &mut command {
-        failure.time = Some(broker.millis()).filter(|time| *time > 0);
+/// Adds the time to a nack or a release. Any other command stays as it is.
+fn add_time(broker: &Broker, mut command: Operation) -> Operation {
+    match &mut command {
+        Operation::NackWithFailure { failure, .. } | Operation::NackUntil { failure, .. } => {
+            failure.time = Some(broker.millis()).filter(|time| *time > 0);
+        }
+        Operation::Postpone { time, .. } => *time = broker.millis(),
+        _ => {}
     }
     command
+}
+
+/// Checks the options `at` and `pause` of a worker's command. A pause stops all workers, so it needs what `POST /pause` needs.
+fn check_command(io: &Io, grant: &Grant, has_api_token: bool, command: &Operation) -> Result<(), Problem> {
+    if let Operation::Postpone { pauses: true, .. } = command {
+        require_manager(grant, "The option \"pause\" stops all workers, so it")?;
+        let queue = &ChannelRef::Id(grant.channel());
+        if !has_api_token && is_guarded(io.cx.config, io.broker.catalogue(), &Method::POST, queue, "/pause") {
+            return Err(Problem::guarded_channel(true));
+        }
+        check_format_7(io.broker, "The option \"pause\"")?;
+    }
+    match *command {
+        Operation::NackUntil { at, .. } | Operation::Postpone { wait: Wait::Until(at), .. } => {
+            check_due_time(io.broker, at)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// What a WebSocket on a queue is.
@@ -85,6 +112,7 @@ pub(super) struct Queues {
     reports: Reports,
     pushes: Pushes,
     scheduler: Scheduler,
+    schedule_requests: ScheduleRequests,
 }
 
 impl Queues {
@@ -95,6 +123,7 @@ impl Queues {
             reports: Reports::default(),
             pushes: Pushes::default(),
             scheduler: Scheduler::default(),
+            schedule_requests: ScheduleRequests::default(),
         }
     }
 
@@ -121,8 +150,14 @@ impl Queues {
         self.requests.serve(io, parked, request, call)
     }
 
-    pub(super) fn list_schedules(&mut self, io: &mut Io, request: &HttpRequest) -> Option<Response> {
-        self.requests.list_schedules(io, request)
+    pub(super) fn serve_schedules(
+        &mut self,
+        io: &mut Io,
+        parked: &mut ParkedRequests,
+        request: &HttpRequest,
+        call: ScheduleCall,
+    ) -> Result<Option<Response>, Problem> {
+        self.schedule_requests.serve(io, parked, request, call)
     }
 
     pub(super) fn wake_schedules(&mut self, io: &mut Io) {
@@ -144,6 +179,9 @@ impl Adapter for Queues {
             Notification::Storage(response) if self.requests.contains(key) => {
                 self.requests.on_response(io, key, response)
             }
+            Notification::Storage(response) if self.schedule_requests.contains(key) => {
+                self.schedule_requests.on_response(io, key, response)
+            }
             Notification::Storage(response) => self.workers.on_response(io, key, response),
             // The request was given up after its response had been queued.
             Notification::UrlResponse(_)
@@ -156,6 +194,7 @@ impl Adapter for Queues {
 
     fn on_node(&mut self, io: &mut Io, event: NodeEvent) {
         self.requests.on_node(io, event);
+        self.schedule_requests.on_node(io, event);
         self.workers.on_node(io, event);
         self.pushes.on_node(io, event);
     }
@@ -189,9 +228,11 @@ impl Adapter for Queues {
 
     fn on_request_timeout(&mut self, io: &mut Io, key: Key) {
         self.requests.on_timeout(io, key);
+        self.schedule_requests.give_up(io, key);
     }
 
     fn on_request_cancelled(&mut self, io: &mut Io, key: Key) {
         self.requests.detach(io, key);
+        self.schedule_requests.remove(io, key);
     }
 }

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use wrs_storage::protocol::{Lease, Operation, Task};
+use wrs_storage::protocol::{Lease, Operation, Task, Wait};
 
 use super::push_request::{self, Endpoint, PushResult};
-use super::{ID, complete_nack, tag};
+use super::{ID, add_time, tag};
 use crate::api::queue::nack;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Cursor;
@@ -117,7 +117,7 @@ impl Pushes {
 
     fn write(&mut self, io: &mut Io, queue: ChannelId, operation: Operation) {
         let key = self.add(io, Pending::Write);
-        let operation = complete_nack(io.broker, operation);
+        let operation = add_time(io.broker, operation);
         io.broker.storage_request(&mut io.cx, tag(key), queue, StorageRequest::Write(operation));
     }
 
@@ -388,7 +388,7 @@ impl Pushes {
                     self.write(
                         io,
                         delivery.webhook.0,
-                        nack(delivery.lease, Some(0), false, Some(SHUTTING_DOWN.to_owned()), None),
+                        nack(delivery.lease, Some(Wait::NONE), false, Some(SHUTTING_DOWN.to_owned()), None),
                     );
                 }
             }

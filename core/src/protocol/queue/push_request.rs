@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
-use wrs_storage::protocol::{Lease, Operation, Task};
+use wrs_storage::protocol::{Lease, Operation, Task, Wait};
 
 use super::encode;
 use crate::api::queue::{nack, task_cursor};
@@ -96,7 +96,7 @@ impl PushResult {
             None => Operation::Ack(lease),
             Some(_) => nack(
                 lease,
-                self.retry_after.map(|delay| delay.as_millis() as u64),
+                self.retry_after.map(|delay| Wait::For(delay.as_millis() as u64)),
                 self.is_dead,
                 self.error.clone(),
                 None,

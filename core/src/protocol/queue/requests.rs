@@ -1,15 +1,15 @@
-//! The HTTP routes of work queues: leases, tasks, dead letters and schedules. Most make one request to the store.
+//! The HTTP routes of work queues: leases, tasks and dead letters. Most make one request to the store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::Method;
-use serde_json::json;
-use wrs_storage::protocol::{Execution, Failure, Operation, Refusal, TaskInfo, TaskList, Written};
+use serde_json::{Value, json};
+use wrs_storage::protocol::{Execution, Failure, Operation, Refusal, TaskInfo, TaskList, Wait, Written};
 
 use super::acks::Acks;
-use super::{CONFIRM_TIMEOUT, complete_nack, encode, not_confirmed, tag};
+use super::{CONFIRM_TIMEOUT, add_time, check_command, encode, not_confirmed, tag};
 use crate::api::problem::Problem;
 use crate::api::queue::{QueueAction, QueueCall, QueueRequest, dead_position};
 use crate::api::{Response, Warnings, is_guarded, task_results};
@@ -22,10 +22,11 @@ use crate::protocol::adapter::NodeEvent;
 use crate::protocol::first_use;
 use crate::protocol::io::Io;
 use crate::protocol::parked::ParkedRequests;
-use crate::protocol::request::{HttpRequest, authenticate, check_group_escapes, is_queue, require_api_token};
+use crate::protocol::request::{
+    HttpRequest, authenticate, check_format_7, check_group_escapes, is_queue, require_api_token,
+};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
-use crate::users::schedules::Schedules;
 use crate::users::{Access, Principal};
 
 #[derive(Debug)]
@@ -42,6 +43,8 @@ struct Pending {
 enum Purpose {
     /// With the `message` of the response, if the request is a write.
     Single(&'static str),
+    /// Like `Single`, with `data` that repeats the options which an older node would ignore.
+    Confirming(&'static str, Box<Value>),
     List {
         list: TaskList,
         group: Option<String>,
@@ -57,7 +60,6 @@ enum Purpose {
     /// A bulk cancel or retry that takes several writes, with the number of tasks changed so far. It finishes even without its client.
     Steps(Box<Operation>, u64),
     Acks(Box<Acks>),
-    Schedules(Arc<Schedules>),
     RetryAll,
     /// Waits until this many retried dead letters have all joined their groups, so that no task that is added after the response
     /// overtakes them.
@@ -69,6 +71,7 @@ enum Purpose {
 const RECORD_SEARCH_STEPS_MAX: u32 = 16;
 
 const CANCELLED: &str = "Success: the tasks are cancelled.";
+const PAUSED: &str = "Success: the queue is paused.";
 const RETRIED: &str = "Success: the dead letters are ready again.";
 
 /// Returns the access of a user who may read and cancel their own tasks, and that user.
@@ -110,15 +113,26 @@ pub(super) struct Requests {
 fn success(operation: &Operation) -> &'static str {
     match operation {
         Operation::Ack(_) | Operation::AckWithResult(..) => "Success: the task is done.",
-        Operation::GiveBack { .. } => "Success: the task is released.",
+        Operation::GiveBack { .. } | Operation::Postpone { .. } => "Success: the task is released.",
         Operation::Discard(_) | Operation::CancelGroup(TaskList::Dead, ..) => "Success: the dead letters are deleted.",
         Operation::Cancel(_) | Operation::CancelAll(..) | Operation::CancelGroup(..) => CANCELLED,
         Operation::Resume => "Success: the queue is resumed.",
         Operation::Run(_) => "Success: the task has no delay any more.",
-        Operation::NackWithFailure { .. } => "Success: the attempt is recorded as failed.",
+        Operation::NackWithFailure { .. } | Operation::NackUntil { .. } => {
+            "Success: the attempt is recorded as failed."
+        }
         Operation::Extend { .. } => "Success: the lease is extended.",
         Operation::Retry(_) | Operation::RetryGroup(..) => RETRIED,
         _ => "Success.",
+    }
+}
+
+fn confirmation(operation: &Operation) -> Option<Value> {
+    match *operation {
+        Operation::Postpone { wait: Wait::Until(at), pauses: true, .. } => Some(json!({"at": at, "pause": true})),
+        Operation::Postpone { pauses: true, .. } => Some(json!({"pause": true})),
+        Operation::Postpone { wait: Wait::Until(at), .. } | Operation::NackUntil { at, .. } => Some(json!({"at": at})),
+        _ => None,
     }
 }
 
@@ -163,7 +177,10 @@ fn plan(io: &Io, queue: ChannelId, wanted: QueueRequest, owner: Option<Arc<str>>
         QueueRequest::GetTaskOrRecord(task) => {
             (Purpose::Task { owner, cancels: false }, StorageRequest::GetTaskOrRecord(task))
         }
-        QueueRequest::Pause => (Purpose::Single("Success: the queue is paused."), StorageRequest::Pause),
+        QueueRequest::Pause(None) => (Purpose::Single(PAUSED), StorageRequest::Pause(None)),
+        QueueRequest::Pause(duration_ms) => {
+            (Purpose::Confirming(PAUSED, Box::new(json!({"for": duration_ms}))), StorageRequest::Pause(duration_ms))
+        }
         // The user of a task never changes, so it can be checked before the write.
         QueueRequest::Write(Operation::Cancel(task)) if owner.is_some() => {
             (Purpose::Task { owner, cancels: true }, StorageRequest::GetTask(task))
@@ -174,9 +191,12 @@ fn plan(io: &Io, queue: ChannelId, wanted: QueueRequest, owner: Option<Arc<str>>
                     Purpose::Steps(Box::new(operation.clone()), 0)
                 }
                 Operation::Retry(None) => Purpose::RetryAll,
+                _ if let Some(data) = confirmation(&operation) => {
+                    Purpose::Confirming(success(&operation), Box::new(data))
+                }
                 _ => Purpose::Single(success(&operation)),
             };
-            (purpose, StorageRequest::Write(complete_nack(io.broker, operation)))
+            (purpose, StorageRequest::Write(add_time(io.broker, operation)))
         }
     }
 }
@@ -217,6 +237,9 @@ impl Requests {
         if matches!(&wanted, QueueRequest::Lease { acks: Some(acks), .. } if !acks.is_empty()) {
             check_ack_rule(io, request, &principal, &channel)?;
         }
+        if let QueueRequest::Pause(Some(_)) = wanted {
+            check_format_7(io.broker, "The option \"for\"")?;
+        }
         if action == QueueAction::Lease {
             request.check_waiting_request(&io.cx)?;
         }
@@ -239,6 +262,9 @@ impl Requests {
         let channel = grant.channel();
         if !is_queue(io.broker, channel) {
             return Err(Problem::needs_queue());
+        }
+        if let QueueRequest::Write(command) = &wanted {
+            check_command(io, &grant, principal.has_api_token(), command)?;
         }
         if wanted.has_results() && io.broker.active_keep_ms(channel).is_none() {
             warnings.push(task_results::NOT_KEPT.to_owned());
@@ -281,22 +307,6 @@ impl Requests {
         key
     }
 
-    /// Serves `GET /schedules`. Only the storage knows the last runs.
-    pub(super) fn list_schedules(&mut self, io: &mut Io, request: &HttpRequest) -> Option<Response> {
-        let schedules = io.broker.schedules().clone();
-        let find = |name| io.broker.catalogue().find(name).filter(|queue| is_queue(io.broker, *queue));
-        if schedules.is_empty() || !io.broker.has_storage() {
-            return Some(encode::schedules(&schedules, &[], io.broker.millis()));
-        }
-        let rows = schedules
-            .iter()
-            .map(|schedule| (find(schedule.queue.as_str()).unwrap_or(ChannelId::NONE), schedule.group()))
-            .collect();
-        let key = self.defer(io, request, ChannelId::NONE, Purpose::Schedules(schedules), Duration::ZERO);
-        io.broker.request_last_runs(&mut io.cx, tag(key), rows);
-        None
-    }
-
     pub(super) fn on_response(&mut self, io: &mut Io, key: Key, response: StorageResponse) {
         let Some(Pending { conn, channel, purpose, .. }) = self.take(io, key) else { return };
         let now = io.broker.millis();
@@ -313,9 +323,6 @@ impl Requests {
         let response = match (purpose, response) {
             (Purpose::Acks(acks), response) => {
                 acks.on_response(response).inspect_err(|_| io.broker.end_storage_requests(&mut io.cx, tag(key)))
-            }
-            (Purpose::Schedules(schedules), StorageResponse::LastRuns(runs)) => {
-                Ok(encode::schedules(&schedules, &runs, now))
             }
             (Purpose::Steps(_, count), StorageResponse::Failed(StorageError::Unavailable))
                 if count > 0 || conn.is_none() =>
@@ -363,6 +370,7 @@ impl Requests {
             },
             (Purpose::Single(success), StorageResponse::Written(Written::Count(count))) => Ok(counted(success, count)),
             (Purpose::Single(success), StorageResponse::Written(_)) => Ok(Response::message(success)),
+            (Purpose::Confirming(success, data), StorageResponse::Written(_)) => Ok(Response::data(success, &*data)),
             (purpose, response) => return debug_assert!(false, "{response:?} is not a response for {purpose:?}"),
         };
         if let Some(conn) = conn {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use wrs_storage::protocol::{Lease, Operation, Task};
 
-use super::{CONFIRM_TIMEOUT, ID, complete_nack, encode, not_confirmed, tag};
+use super::{CONFIRM_TIMEOUT, ID, add_time, check_command, encode, not_confirmed, tag};
 use crate::api::problem::Problem;
 use crate::api::queue::WorkerOptions;
 use crate::auth::grant::Grant;
@@ -185,7 +185,11 @@ impl Worker {
 
     pub(super) fn execute(&mut self, io: &mut Io, index: &mut RequestIndex, command: Operation) {
         let deadline = io.cx.now + CONFIRM_TIMEOUT;
-        let command = complete_nack(io.broker, command);
+        if let Err(problem) = check_command(io, &self.grant, self.options.has_api_token, &command) {
+            let (request, result) = (io.broker.next_key(&mut io.cx), Some(Err(Box::new(problem))));
+            return self.commands.push_back(Command { request, deadline, bytes: 0, result });
+        }
+        let command = add_time(io.broker, command);
         match command.lease() {
             Some(lease) if !matches!(command, Operation::Extend { .. }) => _ = self.leases.remove(&lease),
             _ => io.broker.record_use(&mut io.cx, self.grant.channel()),

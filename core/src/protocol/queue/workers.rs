@@ -23,7 +23,7 @@ use crate::protocol::adapter::NodeEvent;
 use crate::protocol::admission::{Handshake, Handshakes};
 use crate::protocol::frames;
 use crate::protocol::io::{AdapterTimer, Io};
-use crate::protocol::request::{HttpRequest, SHUTTING_DOWN};
+use crate::protocol::request::{HttpRequest, SHUTTING_DOWN, require_api_token};
 use crate::transport::websocket::{Incoming, Interrupt};
 use crate::transport::{ClientInfo, ClientOptions};
 
@@ -59,7 +59,8 @@ impl Workers {
         if protocol.as_deref() == Some("wrs.cursor") {
             return Err(Problem::work_queue());
         }
-        let options = Negotiated { accept: upgrade.accept, protocol, options: WorkerOptions::read(request.query())? };
+        let options = WorkerOptions::read(request.query(), require_api_token(io.cx.config, request).is_ok())?;
+        let options = Negotiated { accept: upgrade.accept, protocol, options };
         request.check_new_client(&io.cx)?;
         let subscription =
             Subscribe { grant, from: request.from, echo: false, pull: false, since: Since::Now, once: false };

@@ -202,6 +202,8 @@ events! {
     Warn "schedule-refused" ScheduleRefused { schedule: String, channel: String, reason: String }
     /// A schedule's stored time was over an hour ahead of this node's clock, and was reset. Runs up to that time can repeat.
     Warn "schedule-clock-reset" ScheduleClockReset { schedule: String, stored: String }
+    /// The configuration has the name of a stored schedule, whose stored definition is therefore erased.
+    Warn "schedule-taken-over" ScheduleTakenOver { schedule: String }
     /// The node has begun to send a backup to this address.
     Info "backup-started" BackupStarted { from: IpAddr }
     /// The node has sent the whole backup.

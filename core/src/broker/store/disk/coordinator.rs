@@ -15,6 +15,7 @@ use super::tombstones::{Step, Tombstones};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{FIRST_SHARD, NodeId, NodeSession};
 use crate::base::time::Time;
+use crate::base::versions::FORMAT_7_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::control::{ControlRequests, Proposer};
 use crate::context::Phase;
@@ -37,6 +38,8 @@ pub(super) struct Coordinator {
     ready_as: Option<u64>,
     /// A founding that the control log may not have yet.
     founded: Option<Founding>,
+    /// Whether this node's replica has storage format 7, which the control log may not say yet.
+    has_format_7: bool,
     is_proposing: bool,
     tombstones: Tombstones,
     /// Until when each node is marked as leaving.
@@ -84,6 +87,7 @@ impl Coordinator {
     }
 
     pub(super) fn on_disk(&mut self, bus: &mut Bus, disk: DiskStatus, bytes_max: u64) {
+        self.has_format_7 = disk.format >= 7;
         self.monitor.on_disk(bus, disk);
         self.check_thread(bus, bytes_max);
     }
@@ -229,6 +233,9 @@ impl Coordinator {
         let command = match self.founded {
             _ if self.is_proposing => return,
             Some(founding) => StorageCommand::Found(founding),
+            None if self.has_format_7 && !bus.catalogue.storage().has_format_7 && bus.all_support(FORMAT_7_SINCE) => {
+                StorageCommand::Format7Used
+            }
             None => match self.tombstones.take_purged() {
                 Some(keys) => StorageCommand::Purged(keys),
                 None => return,

@@ -4,7 +4,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `requests`, `operations` | appends, reads and the requests of work queues |
+//! | `requests`, `operations`, `task_writes` | appends, reads and the requests of work queues |
 //! | `offsets`, `backlog`, `wildcards` | the requests of consumers, feeds and wildcards |
 //! | `responses` | turns the leader's responses into events |
 //! | `following` | the channels whose new messages the leader sends here |
@@ -33,6 +33,7 @@ mod requests;
 mod responses;
 mod session;
 mod settings_sync;
+mod task_writes;
 mod tombstones;
 mod turns;
 mod wildcards;
@@ -252,6 +253,11 @@ impl Disk {
             self.coordinator.update_view(bus, self.bytes_max);
             self.coordinator.check_thread(bus, self.bytes_max);
             self.coordinator.propose(bus, control);
+            // Every node votes on the partition's wall clock, and stored delays move to that clock.
+            self.session.report_clock(bus);
+            if self.coordinator.overview().local.tasks.delayed > 0 {
+                self.session.use_format_7(bus);
+            }
             for step in self.coordinator.next_deletions(bus) {
                 self.purge(bus, step);
             }
@@ -259,7 +265,6 @@ impl Disk {
                 self.write(bus, key, operation, Write::Configure(id));
             }
             for (ticket, request, channels) in self.queue_scan.step(bus, &self.coordinator.overview().local) {
-                self.session.report_clock(bus);
                 self.query(bus, ticket, request, Query::QueueScan(channels));
             }
         }

@@ -4,20 +4,20 @@
 use sha2::{Digest, Sha256};
 use wrs_storage::protocol::{
     self as stored, Append, AppendOptions, Blob, ChannelKey, GroupRun, Kind, LeaseLimits, Message, Operation,
-    QueueOptions, Quota, Replacement, RunOffer, Settings, TaskTerms,
+    QueueOptions, Quota, Replacement, RunOffer, Settings, Wait,
 };
 
 use crate::auth::account::digest;
 use crate::base::id::ChannelId;
+use crate::base::versions::FORMAT_7_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::history::Batch;
-use crate::broker::history::request::TaskOptions;
 use crate::codec::end::has_end;
 use crate::codec::frame;
 use crate::codec::source::Source;
 use crate::codec::trace::TraceContext;
 use crate::model::catalogue::Catalogue;
-use crate::model::channel::QueueSettings;
+use crate::model::channel::{QueueFeatures, QueueSettings};
 
 /// The largest closing message that a namespace accepts beyond its `maxStorage`.
 const EXEMPT_CLOSE_BYTES_MAX: usize = 1024;
@@ -31,6 +31,21 @@ pub(super) fn channel(bus: &Bus, id: ChannelId) -> Option<(ChannelKey, Settings)
             let report_as = features.dead_letters.is_some().then(|| id.bits());
             let narrow = || [lease_ms, backoff_ms].map(|millis| u32::try_from(millis).unwrap_or(u32::MAX));
             match (QueueOptions { group_limit: features.group_limit, report_as }) {
+                QueueOptions { group_limit, report_as } if features.needs_format_7() => {
+                    let ([lease_ms, backoff_ms], keep_ms) = (narrow(), limits.keep_ms().unwrap_or(0));
+                    let QueueFeatures { lease_limits: limits, is_unordered, group_size, .. } = *features;
+                    Kind::QueueWithGroups {
+                        lease_ms,
+                        attempts,
+                        backoff_ms,
+                        group_limit,
+                        report_as,
+                        limits,
+                        keep_ms,
+                        is_unordered,
+                        group_size,
+                    }
+                }
                 options if let Some(keep_ms) = limits.keep_ms() => {
                     let ([lease_ms, backoff_ms], limits) = (narrow(), features.lease_limits);
                     Kind::QueueWithKeep { lease_ms, attempts, backoff_ms, options, limits, keep_ms }
@@ -52,7 +67,7 @@ pub(super) fn channel(bus: &Bus, id: ChannelId) -> Option<(ChannelKey, Settings)
 /// includes `keep`, which the partition lacks after an upgrade or a restore.
 pub(super) fn configuration(bus: &Bus, id: ChannelId) -> Option<Operation> {
     let (revision, (_, settings)) = (bus.catalogue.channel(id)?.revision, channel(bus, id)?);
-    let may_differ = revision > 0 || matches!(settings.kind, Kind::QueueWithKeep { .. });
+    let may_differ = revision > 0 || settings.keeps_records();
     may_differ.then_some(Operation::Configure { revision, settings })
 }
 
@@ -72,11 +87,18 @@ pub(super) fn append_quota(bus: &Bus, id: ChannelId, frames: &[u8]) -> Option<Qu
     Some(if is_small_close(frames) { Quota { bytes_max: u64::MAX, ..quota } } else { quota })
 }
 
-/// Makes the error and the stack of a nack count towards the namespace's quota. Any other operation stays as it is.
-pub(super) fn with_quota(bus: &Bus, id: ChannelId, operation: Operation) -> Operation {
+/// Completes a worker's command. The error and the stack of a nack count towards the namespace's quota, and the delay of a release is on the
+/// wall clock once every node supports that.
+pub(super) fn complete(bus: &Bus, id: ChannelId, operation: Operation) -> Operation {
     match operation {
         Operation::NackWithFailure { lease, delay_ms, is_dead, error, failure } if let Some(quota) = quota(bus, id) => {
             Operation::NackWithin { lease, delay_ms, is_dead, error, failure, quota }
+        }
+        Operation::NackUntil { lease, at, error, failure, .. } => {
+            Operation::NackUntil { lease, at, error, failure, quota: quota(bus, id) }
+        }
+        Operation::GiveBack { lease, delay_ms: delay_ms @ 1.. } if bus.all_support(FORMAT_7_SINCE) => {
+            Operation::Postpone { lease, wait: Wait::For(delay_ms), time: bus.millis(), pauses: false }
         }
         other => other,
     }
@@ -117,30 +139,12 @@ pub(super) fn identity(frames: &[u8]) -> u128 {
     u128::from_le_bytes(digest.first_chunk().copied().unwrap_or_default())
 }
 
-/// Each task's delay and replacement identity. `None` if those of the first task apply to the whole append.
-#[inline]
-pub(super) fn mixed_terms(append: &Append, options: &TaskOptions) -> Option<Vec<TaskTerms>> {
-    let first = (options.delay_ms, options.replaces);
-    if options.later.iter().all(|task| *task == first && !options.replaces) {
-        return None;
-    }
-    let tasks = std::iter::once(&first).chain(&options.later).zip(&append.messages);
-    let terms: Vec<_> = tasks
-        .map(|(&(delay_ms, replaces), task)| TaskTerms {
-            delay_ms,
-            identity: replaces.then(|| identity(&task.frame.0)),
-        })
-        .collect();
-    // `Operation::Replace` takes only one group.
-    (options.groups.len() > 1 || terms.iter().any(|task| Some(task) != terms.first())).then_some(terms)
-}
-
-/// The write that offers a schedule's run. `batch` has its task.
+/// The write that offers a schedule's run. `batch` has its task, and only a stored schedule has a revision.
 pub(super) fn offer(
     bus: &Bus,
     id: ChannelId,
     settings: Settings,
-    offer: RunOffer,
+    (offer, revision): (RunOffer, Option<u64>),
     group: String,
     batch: &Batch,
 ) -> Operation {
@@ -148,7 +152,10 @@ pub(super) fn offer(
     let options = AppendOptions { quota: quota(bus, id), groups, ..AppendOptions::default() };
     let replacement = Replacement { options, strict: None, identity: identity(&batch.frames), offer: None };
     let append = append(batch, &batch.frames, settings, bus.millis(), 0);
-    Operation::OfferRun(append, Box::new((offer, replacement)))
+    match revision {
+        Some(revision) => Operation::OfferStoredRun(append, Box::new((offer, replacement, revision))),
+        None => Operation::OfferRun(append, Box::new((offer, replacement))),
+    }
 }
 
 /// `frames` are the batch's messages, without its keys.

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use wrs_storage::protocol::{
-    APPEND_BYTES_MAX, AppendOptions, ChannelKey, Input, Kind, MixedTasks, Operation, Refusal, Replacement, Request,
-    TakeDetails, Written,
+    APPEND_BYTES_MAX, AppendOptions, ChannelKey, Input, Kind, Operation, Refusal, Request, TakeDetails, Wait, Written,
 };
 
+use super::task_writes::TaskWrite;
 use super::{CHECK_INTERVAL, Disk, Query, Write, coordinator, key_of, messages, operations, records};
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
@@ -16,7 +16,7 @@ use crate::broker::history::request::{Read, TaskOptions};
 use crate::broker::history::{Batch, NumberedBatch};
 use crate::broker::store::convert;
 use crate::codec::batch_keys::BatchKeys;
-use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
+use crate::model::storage::{ScheduleRequest, StorageError, StorageRequest, StorageResponse};
 use crate::peer_message::Ticket;
 
 fn sizes_request(bus: &Bus, ticket: u64, channels: &[ChannelId]) -> Request {
@@ -67,8 +67,14 @@ impl Disk {
             return self.finish_write(bus, Write::Append(pending), Err(StorageError::Refused(Refusal::Deleted)));
         };
         let (keys, frames) = BatchKeys::split(&batch.frames);
-        let mut append = operations::append(batch, frames, settings, bus.millis(), options.delay_ms);
-        let terms = operations::mixed_terms(&append, &options);
+        let delay_ms = match options.wait {
+            Wait::For(delay_ms) => delay_ms,
+            // It only tells the leader whether to expect a ready task.
+            Wait::Until(time) => time.saturating_sub(bus.millis()),
+        };
+        let mut append = operations::append(batch, frames, settings, bus.millis(), delay_ms);
+        let task_write =
+            settings.is_queue().then(|| TaskWrite::plan(bus, channel, &append, frames, &options)).flatten();
         if !options.traces.is_empty() && settings.is_queue() {
             operations::attach_traces(&mut append, &options.traces);
         }
@@ -81,22 +87,18 @@ impl Disk {
         let strict = keys.strict();
         if settings.is_queue() {
             self.session.report_clock(bus);
+            if options.wait != Wait::NONE || options.later.iter().any(|(wait, _)| *wait != Wait::NONE) {
+                self.session.use_format_7(bus);
+            }
         }
-        if options.replaces || terms.is_some() {
+        if let Some(task_write) = task_write {
             let groups = groups.unwrap_or_default();
             let options = AppendOptions { keys: keys.digests().collect(), quota, groups, ..AppendOptions::default() };
-            let operation = match terms {
-                Some(terms) => Operation::AppendMixed(append, Box::new(MixedTasks { options, strict, terms })),
-                None => {
-                    let identity = operations::identity(frames);
-                    Operation::Replace(append, Box::new(Replacement { options, strict, identity, offer: None }))
-                }
-            };
-            return self.write(bus, key, operation, Write::Append(pending));
+            return self.write(bus, key, task_write.into_operation(append, options, strict), Write::Append(pending));
         }
         let records = feeds.as_ref().and_then(|feeds| records::prepare(bus, &append, feeds));
         let mut targets = records.iter().flat_map(|records| &records.targets);
-        if targets.any(|target| matches!(target.settings.kind, Kind::QueueWithKeep { .. })) {
+        if targets.any(|target| target.settings.keeps_records()) {
             self.session.report_clock(bus);
         }
         if !keys.is_empty() || records.is_some() {
@@ -167,14 +169,27 @@ impl Disk {
         }
         let request = match request {
             StorageRequest::Write(operation) => {
-                return self.write(bus, channel, operations::with_quota(bus, id, operation), Write::Client(tag));
+                if matches!(
+                    operation,
+                    Operation::GiveBack { delay_ms: 1.., .. }
+                        | Operation::NackWithFailure { delay_ms: Some(1..), .. }
+                        | Operation::Postpone { .. }
+                ) {
+                    self.session.use_format_7(bus);
+                }
+                return self.write(bus, channel, operations::complete(bus, id, operation), Write::Client(tag));
             }
-            StorageRequest::Pause => {
+            StorageRequest::Pause(None) => {
                 return self.write(bus, channel, Operation::Pause(settings), Write::Client(tag));
             }
-            StorageRequest::Offer { offer, group, frame } => {
+            StorageRequest::Pause(Some(duration_ms)) => {
+                self.session.use_format_7(bus);
+                let operation = Operation::PauseFor { settings, duration_ms, time: bus.millis() };
+                return self.write(bus, channel, operation, Write::Client(tag));
+            }
+            StorageRequest::Offer { offer, revision, group, frame } => {
                 let batch = Batch { from: bus.client(tag.key), key: None, frames: frame };
-                let operation = operations::offer(bus, id, settings, offer, group, &batch);
+                let operation = operations::offer(bus, id, settings, (offer, revision), group, &batch);
                 return self.write(bus, channel, operation, Write::Client(tag));
             }
             StorageRequest::AckAndTake { acks, limit, lease_ms, details } => {
@@ -213,12 +228,20 @@ impl Disk {
         self.try_query(bus, ticket, request, Query::Client(tag, channel));
     }
 
-    /// Asks for the last run of each schedule. The queue need not exist, because a schedule's state outlives its queue.
-    pub(in crate::broker) fn query_last_runs(&mut self, bus: &mut Bus, tag: Tag, schedules: Vec<(ChannelId, String)>) {
+    pub(in crate::broker) fn schedule_request(&mut self, bus: &mut Bus, tag: Tag, request: ScheduleRequest) {
         *self.requests.entry(tag).or_default() += 1;
         let ticket = bus.next_ticket().0;
-        let schedules = schedules.into_iter().map(|(queue, group)| (key_of(bus, queue), group)).collect();
-        self.try_query(bus, ticket, Request::LastRuns { ticket, schedules }, Query::Client(tag, ChannelKey(0)));
+        let request = match request {
+            ScheduleRequest::LastRuns(schedules) => {
+                let schedules = schedules.into_iter().map(|(queue, group)| (key_of(bus, queue), group)).collect();
+                Request::LastRuns { ticket, schedules }
+            }
+            ScheduleRequest::Query(query) => Request::Schedules { ticket, query },
+            ScheduleRequest::Change(change) => {
+                return self.write(bus, ChannelKey(0), Operation::Schedule(Box::new(change)), Write::Client(tag));
+            }
+        };
+        self.try_query(bus, ticket, request, Query::Client(tag, ChannelKey(0)));
     }
 
     pub(in crate::broker) fn cancel_takes(&mut self, bus: &mut Bus, tag: Tag) {

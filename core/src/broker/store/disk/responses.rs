@@ -56,6 +56,8 @@ impl Disk {
                     | Written::Offered(_)
                     | Written::Overdue(_)
                     | Written::OfferAgain
+                    | Written::Outdated
+                    | Written::TakenOver
                     | Written::Done => Err(StorageError::Unavailable),
                 });
                 finish_append(bus, batch, result);
@@ -153,6 +155,8 @@ impl Disk {
             | Response::ListedWithExecutions { ticket, .. }
             | Response::QueuesWithStalls { ticket, .. }
             | Response::QueuesWithFailures { ticket, .. }
+            | Response::QueuesWithPauses { ticket, .. }
+            | Response::Schedules { ticket, .. }
             | Response::LastRuns { ticket, .. }
             | Response::LastRunStates { ticket, .. }
             | Response::Listed { ticket, .. }
@@ -269,6 +273,9 @@ impl Disk {
             }
             (Query::Client(tag, _), Response::LastRunStates { runs, .. }) => {
                 return self.respond(bus, tag, StorageResponse::LastRuns(runs));
+            }
+            (Query::Client(tag, _), Response::Schedules { schedules, next, .. }) => {
+                return self.respond(bus, tag, StorageResponse::Schedules { schedules, next });
             }
             (Query::Client(tag, _), Response::Sizes { sizes, .. }) => {
                 return self.respond(bus, tag, StorageResponse::Sizes(sizes));

@@ -18,6 +18,7 @@ use crate::base::boxed_map::{Boxable, BoxedMap};
 use crate::base::id::NodeSession;
 use crate::base::serial_map::SerialMap;
 use crate::base::time::Time;
+use crate::base::versions::FORMAT_7_SINCE;
 use crate::broker::bus::{Bus, StoreTimer, Timer};
 
 /// How long a request waits for a leader. An election takes less.
@@ -32,7 +33,7 @@ const WINDOW_WRITES: u64 = 8_192;
 const BATCH_WRITES_MAX: usize = 128;
 /// The most bytes in the messages of those writes, unless there is only one.
 const BATCH_BYTES_MAX: usize = 64 << 10;
-/// How often a shard that uses queues tells the leader the time of day.
+/// How often shard 0, and any shard that uses queues, tells the leader the time of day.
 const CLOCK_REPORT_INTERVAL_MS: u64 = 1_000;
 
 #[derive(Debug)]
@@ -71,6 +72,8 @@ pub(super) struct Session<W, Q: Boxable> {
     uncredited: u64,
     /// The last time that was reported to the current leader, in milliseconds since 1970, or 0.
     reported_clock: u64,
+    /// Whether this shard has asked for storage format 7.
+    uses_format_7: bool,
 }
 
 impl<W, Q: Boxable> Default for Session<W, Q> {
@@ -86,6 +89,7 @@ impl<W, Q: Boxable> Default for Session<W, Q> {
             queries: BoxedMap::new(),
             uncredited: 0,
             reported_clock: 0,
+            uses_format_7: false,
         }
     }
 }
@@ -131,6 +135,9 @@ impl<W, Q: Boxable> Session<W, Q> {
             bus.env.random.fill(&mut key.0);
             send(bus, leader, Request::OfferLeaseKey(key));
             send(bus, leader, Request::UseFormat6);
+            if self.uses_format_7 {
+                send(bus, leader, Request::UseFormat7);
+            }
         }
         self.reported_clock = 0;
         self.report_clock(bus);
@@ -150,7 +157,16 @@ impl<W, Q: Boxable> Session<W, Q> {
         }
     }
 
-    /// The partition has no clock of its own by which it could date leases and records.
+    /// Asks for storage format 7 before all later writes, if every node supports it. There is no way back to the previous release from
+    /// that format, so only a delay or a new feature asks for it.
+    pub(super) fn use_format_7(&mut self, bus: &mut Bus) {
+        if !self.uses_format_7 && bus.all_support(FORMAT_7_SINCE) {
+            self.uses_format_7 = true;
+            send(bus, self.leader, Request::UseFormat7);
+        }
+    }
+
+    /// The partition has no clock of its own. It derives one from these reports.
     pub(super) fn report_clock(&mut self, bus: &mut Bus) {
         let millis = bus.millis();
         if millis.abs_diff(self.reported_clock) >= CLOCK_REPORT_INTERVAL_MS {

@@ -151,7 +151,10 @@ fn socketcluster_has_packets_only_for_responses_and_kick_outs() {
     let id: &RawValue = serde_json::from_str("3").unwrap();
     let problem = Problem::forbidden("No.").coded(ErrorCode::MayNotSend);
     let error = |id| Event::Error { id, channel: None, failure: Failure::new(&problem) };
-    assert_eq!(packet(&encode(Event::Receipt { id, cursor: None, clients: 1, group: None })), json!({"rid": 3}));
+    assert_eq!(
+        packet(&encode(Event::Receipt { id, cursor: None, clients: 1, group: None, at: None })),
+        json!({"rid": 3})
+    );
     assert_eq!(
         packet(&encode(error(Some(id)))),
         json!({"rid": 3, "error": {"name": "may-not-send", "message": "No."}})
