@@ -61,6 +61,8 @@ pub(super) struct ClockOffset {
     /// The latest time that each node session has reported since the last poll, in milliseconds since 1970.
     reports: BTreeMap<u64, u64>,
     clocks: BTreeMap<u64, NodeClock>,
+    /// The sessions that vote. A node's next session can report before its previous one has ended, and must not give it a second vote.
+    live: Vec<u64>,
     /// The number of nodes in the cluster, whether they are live or not.
     node_count: usize,
     /// The newest reading. The first is the machine's, in doubt.
@@ -80,6 +82,7 @@ impl ClockOffset {
         ClockOffset {
             reports: BTreeMap::new(),
             clocks: BTreeMap::new(),
+            live: Vec::new(),
             node_count: 1,
             reading: stored.map(|stored| ClockReading { error_ms: None, ..stored }),
             needs_vote: false,
@@ -100,9 +103,8 @@ impl ClockOffset {
         self.needs_vote = true;
     }
 
-    pub(super) fn forget(&mut self, session: u64) {
-        self.reports.remove(&session);
-        self.clocks.remove(&session);
+    pub(super) fn set_sessions(&mut self, live: &[u64]) {
+        self.live = live.to_vec();
         self.needs_vote = true;
     }
 
@@ -121,11 +123,14 @@ impl ClockOffset {
             let (old, difference) = (self.clocks.get(&session).copied(), i128::from(millis) - i128::from(now));
             self.clocks.insert(session, NodeClock::with_report(old, difference, now));
         }
+        // A node that has fallen silent may have corrected its clock since.
+        self.clocks.retain(|_, clock| now < clock.period_start + 3 * PERIOD_MS);
         let offset =
             |clock: &NodeClock| u64::try_from(clock.difference() + i128::from(now) - i128::from(time)).unwrap_or(0);
-        let mut offsets: Vec<u64> = self.clocks.values().map(offset).collect();
+        self.latest_offset = self.clocks.values().map(offset).max();
+        let mut offsets: Vec<u64> =
+            self.live.iter().filter_map(|session| self.clocks.get(session)).map(offset).collect();
         offsets.sort_unstable();
-        self.latest_offset = offsets.last().copied();
 
         let previous = self.reading.map(|reading| reading.offset);
         let is_enough = offsets.len() >= self.node_count.clamp(1, 2);
@@ -197,6 +202,16 @@ mod tests {
     }
 
     #[test]
+    fn a_silent_node_loses_its_vote() {
+        let mut clock = ClockOffset::new(0, None);
+        clock.set_node_count(3);
+        clock.set_sessions(&[1, 2, 3]);
+        after_reports(&mut clock, 0, &[(1, 1_100), (2, 1_100), (3, 9_000_000)], true);
+        let in_doubt = Command::SetClock(Some(ClockReading { offset: 21_000, error_ms: None }));
+        assert_eq!(after_reports(&mut clock, 20_000, &[(1, 21_100), (2, 9_000_000)], true), Some(in_doubt));
+    }
+
+    #[test]
     fn one_wrong_clock_among_three_nodes_decides_nothing() {
         let (stored, right, ahead, behind) = (50_000, 60_100, 9_000_100, 100);
         for (reports, offset, error_ms) in [
@@ -206,9 +221,11 @@ mod tests {
             (&[(1, right), (2, ahead)], 60_000, None),
             (&[(1, behind), (2, right)], stored, None),
             (&[(1, ahead)], stored, None),
+            (&[(1, right), (2, ahead), (4, ahead)], 60_000, None),
         ] {
             let mut clock = ClockOffset::new(0, Some(ClockReading { offset: stored, error_ms: Some(0) }));
             clock.set_node_count(3);
+            clock.set_sessions(&[1, 2, 3]);
             assert_eq!(after_reports(&mut clock, 0, &[], true), None, "the leader waits for the nodes");
             let expected = Command::SetClock(Some(ClockReading { offset, error_ms }));
             assert_eq!(after_reports(&mut clock, VOTE_MS, reports, true), Some(expected), "{reports:?}");

@@ -81,8 +81,8 @@ impl Leader {
 
     /// Forgets the shards of the node sessions that were live and no longer are. Their writes still go ahead.
     pub(crate) fn set_sessions(&mut self, live: &[u64]) {
+        self.clock_offset.set_sessions(live);
         for session in self.sessions.replace(live) {
-            self.clock_offset.forget(session);
             self.reads.forget(session);
             self.takes.forget(session);
             self.followers.forget(session);

@@ -18,8 +18,8 @@
 //! | 6 | `Command::UseFormat6` | The record of a finished task replaces older ones even if the records exceed their room. `Operation::AppendMixed` needs this format, but writes the same rows as single appends. |
 //! | 7 | `Command::SetClock`, or the first operation that needs it | Delays and pauses on the wall clock, unordered queues, the sizes of groups, and stored schedules |
 //!
-//! A format extends an existing row only by optional last fields. Shards request format 6, and format 7 once it is needed. The rules of the earlier formats remain,
-//! because replicas replay a log from different checkpoints and must reach identical rows.
+//! A format extends an existing row only by optional last fields. Shards request format 6, and format 7 once it is needed. The rules of
+//! the earlier formats remain, because replicas replay a log from different checkpoints and must reach identical rows.
 //!
 //! *Log time* is the replicated clock in the entries. A *generation* ends with each recovery of the store, which ends all leases.
 //!

@@ -354,8 +354,8 @@ impl Wait {
     }
 }
 
-/// The options of [`Operation::AppendTasks`]. Several tasks need room as if none of them replaced a task, unless all have the same group
-/// and the same terms.
+/// The options of [`Operation::AppendTasks`]. Several tasks need room in the queue as if none of them replaced a task, unless all have the
+/// same group and the same terms. A task that replaces one never needs room in its group.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct NewTasks {
     pub options: AppendOptions,

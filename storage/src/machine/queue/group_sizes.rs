@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::rows::{GroupId, TaskState, state_key};
+use super::waiting::TaskParts;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Table};
 use crate::machine::map::{Direction, Result};
@@ -25,12 +26,21 @@ fn change(update: &mut Update, state: &TaskState, difference: i64) -> Result<()>
 }
 
 impl Queue {
-    /// Returns whether the groups have room for one new task per item.
-    pub(super) fn groups_have_room<'a>(&self, update: &Update, groups: impl Iterator<Item = &'a str>) -> Result<bool> {
-        let Some(size_max) = self.sharing.group_size else { return Ok(true) };
+    /// Returns whether the groups have room for the `count` tasks of an append. Those that replace a task need none.
+    pub(super) fn groups_have_room(&self, update: &Update, parts: TaskParts, count: usize) -> Result<bool> {
+        let Some(size_max) = self.sharing.group_size.filter(|_| !parts.is_run) else { return Ok(true) };
         let mut added = BTreeMap::<&str, u64>::new();
-        for group in groups {
-            *added.entry(group).or_default() += 1;
+        // The identity that each group's next task would replace, once this append has changed it.
+        let mut replaceable = BTreeMap::new();
+        for (group, terms) in parts.expand().take(count) {
+            let joined = group.filter(|_| terms.identity.is_some() || !self.sharing.is_unordered);
+            let replaces = match joined.and_then(|group| replaceable.insert(group, terms.identity)) {
+                Some(previous) => previous.is_some() && previous == terms.identity,
+                None => self.find_replaced(update, group.map(GroupId::of), terms)?.is_some(),
+            };
+            if let Some(group) = group.or(parts.owner).filter(|_| !replaces) {
+                *added.entry(group).or_default() += 1;
+            }
         }
         for (group, count) in added {
             if size(update, GroupId::of(group))? + count > size_max.get().into() {

@@ -529,7 +529,8 @@ impl Queue {
         match update.wall_clock.deadline(due) {
             Deadline::Wall(time) if !update.is_due(due) => {
                 let alarm = &mut self.sharing.alarm;
-                *alarm = if *alarm == 0 { time } else { time.min(*alarm) };
+                // 0 stands for no alarm, but a client can name that time too.
+                *alarm = if *alarm == 0 { time } else { time.min(*alarm) }.max(1);
             }
             // Unfinished work queues behind that of other channels.
             Deadline::Wall(_) => update.wake_at(update.now.time),

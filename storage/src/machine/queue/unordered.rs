@@ -83,7 +83,8 @@ impl GroupRow {
 
 impl Queue {
     fn has_place(&self, group: GroupId, row: &GroupRow, is_exclusive: bool) -> bool {
-        let is_below_limit = group == GroupId::NONE || row.ready + row.leased < self.extra.options.group_limit.into();
+        let limit = self.extra.options.group_limit.max(1).into();
+        let is_below_limit = group == GroupId::NONE || row.ready + row.leased < limit;
         is_below_limit && !(is_exclusive && row.is_exclusive_place_taken)
     }
 

@@ -24,14 +24,22 @@ pub(in crate::machine) struct TaskParts<'a> {
     pub(in crate::machine) is_run: bool,
 }
 
+impl<'a> TaskParts<'a> {
+    /// Iterates over the group and the terms of each task, without end.
+    pub(super) fn expand(self) -> impl Iterator<Item = (Option<&'a str>, Terms)> {
+        GroupRun::expand(self.groups).zip(self.terms.iter().copied().chain(std::iter::repeat(self.common)))
+    }
+}
+
 impl Queue {
     /// Returns how many bytes these tasks would count against the storage limits, or why the queue cannot take them.
     pub(in crate::machine) fn admit(
         &self,
         update: &Update,
         tasks: &[Message],
-        TaskParts { groups, common, owner, is_run, .. }: TaskParts,
+        parts: TaskParts,
     ) -> Result<std::result::Result<u64, Refusal>> {
+        let TaskParts { groups, common, .. } = parts;
         if tasks.iter().any(|task| u64::from(task.size) > self.bytes_max) {
             return Ok(Err(Refusal::TooLarge));
         }
@@ -54,8 +62,7 @@ impl Queue {
         } else {
             (tasks, groups.iter().map(|run| u64::from(run.count) * group_charge(run.group.as_deref())).sum())
         };
-        let counted = GroupRun::expand(groups).take(tasks.len()).filter_map(|group| group.or(owner));
-        if !is_run && !self.groups_have_room(update, counted)? {
+        if !self.groups_have_room(update, parts, tasks.len())? {
             return Ok(Err(Refusal::TaskGroupFull));
         }
         let count = tasks.len() as u64;
@@ -66,11 +73,8 @@ impl Queue {
     }
 
     pub(in crate::machine) fn append(&mut self, update: &mut Update, append: &Append, parts: TaskParts) -> Result<()> {
-        let terms = parts.terms.iter().copied().chain(std::iter::repeat(parts.common));
         let (owner, is_unordered) = (parts.owner.map(GroupId::of), self.sharing.is_unordered);
-        for ((Message { size, frame }, name), terms) in
-            append.messages.iter().zip(GroupRun::expand(parts.groups)).zip(terms)
-        {
+        for (Message { size, frame }, (name, terms)) in append.messages.iter().zip(parts.expand()) {
             let due = update.wall_clock.due(terms.wait, append.time, update.now.time);
             self.last += 1;
             self.controls.totals.added += u64::from(update.has_format_4);
