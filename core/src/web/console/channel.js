@@ -40,7 +40,9 @@ function storage(channel) {
       Rate: queue.rate || 'no limit',
       Lease: duration(queue.lease),
       Attempts: limit(queue.attempts),
-      'Group limit': exact(queue.groupLimit ?? 1),
+      Groups: queue.ordered === false ? 'unordered' : 'ordered',
+      'Group limit': limit(queue.groupLimit ?? (queue.ordered === false ? -1 : 1)),
+      'Group size': limit(queue.groupSize),
       ...(queue.deadLetters && { 'Reports dead letters to': channelLink(queue.deadLetters) }),
     };
   }

@@ -26,7 +26,7 @@ import { badge, card, channelLink, code, heading } from './widgets.js';
  * @property {boolean} [durable]
  * @property {boolean} [closed]
  * @property {{ channels: string[], events: string[] }} [feed]
- * @property {{ lease: number, attempts: number, groupLimit?: number, concurrency?: number, rate?: string, deadLetters?: string, keep?: number }} [queue]
+ * @property {{ lease: number, attempts: number, ordered?: boolean, groupLimit?: number, groupSize?: number, concurrency?: number, rate?: string, deadLetters?: string, keep?: number }} [queue]
  * @property {number | null} [ready] Like all that follow, only on a work queue, and null while its store is unavailable.
  * @property {number | null} [delayed]
  * @property {number | null} [leased]
@@ -34,6 +34,7 @@ import { badge, card, channelLink, code, heading } from './widgets.js';
  * @property {number | null} [blocked]
  * @property {number | null} [oldestReadyAge]
  * @property {boolean | null} [paused]
+ * @property {number | null} [pausedUntil] Only during a pause that ends by itself.
  * @property {number | null} [waitingWorkers]
  * @property {number | null} [stalledFor]
  * @property {number | null} [failingFor]

@@ -1,6 +1,6 @@
 // The tasks of a work queue by state. An operator can add, run, cancel and retry them.
 
-import { path, request } from './api.js';
+import { ApiError, path, request } from './api.js';
 import { confirmChange } from './dialog.js';
 import { html, update } from './dom.js';
 import { NONE, date, duration, exact, truncated } from './format.js';
@@ -23,11 +23,16 @@ const LEASED_PAGE_SIZE = 250;
 const CHARACTERS_MAX = 300;
 const STATES = {
   ready: { label: 'Ready', hint: 'These wait for a worker, and run in this order.' },
-  delayed: { label: 'Delayed', hint: 'These wait for their delay or backoff.' },
+  delayed: { label: 'Delayed', hint: 'These wait for their due time or backoff.' },
   blocked: { label: 'Blocked', hint: 'These wait for earlier tasks of their group.' },
   leased: { label: 'Leased', hint: 'Workers have these now. Each page starts with the task that has run longest.' },
   dead: { label: 'Dead', hint: 'These have failed for good, and stay until you retry or discard them.' },
   finished: { label: 'Finished', hint: 'These have succeeded, or were cancelled or replaced. The newest is first.' },
+};
+/** The hints that differ in a queue with `ordered = false`. @type {Partial<Record<State, string>>} */
+const UNORDERED_HINTS = {
+  ready: 'These wait for a worker. Their groups take turns.',
+  blocked: "These wait for a leased task of their group to end, because of the group limit, or because a group's replacing or scheduled tasks run one at a time.",
 };
 
 /** @param {Task} task */
@@ -63,6 +68,7 @@ const longestRunningFirst = (tasks) => tasks.sort((a, b) => (a.startedAt ?? 0) -
 export function taskCard(signal, channel, token, params, { onChange, onError }) {
   const { id } = channel;
   const label = channel.name ?? id;
+  const isOrdered = channel.queue?.ordered !== false;
   const states = /** @type {State[]} */ (Object.keys(STATES));
   const counts = states.map((state) => html('span', { class: state === 'finished' ? 'kept' : 'count' }, NONE));
   const tabs = states.map((state, index) => html('button', { type: 'button', class: state, click: () => select(state) }, STATES[state].label, ' ', counts[index]));
@@ -79,26 +85,30 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
   function add() {
     const data = html('textarea', { rows: '4', required: true, autofocus: true, spellcheck: 'false' });
     const [group, delay] = ['none', 'none, or such as 10m'].map((placeholder) => html('input', { type: 'text', placeholder, autocomplete: 'off' }));
+    const at = html('input', { type: 'datetime-local', max: '9999-12-31T23:59' });
+    const atField = html('div', {}, field('Due at', at), html('small', {}, "Instead of a delay, in your browser's time zone."));
     const replace = html('input', { type: 'checkbox', change: () => { group.required = replace.checked; } });
     const replaceField = html('div', {}, html('label', { class: 'check' }, replace, 'Replace a waiting task'),
-      html('small', {}, "Replaces the group's last task if that was added the same way and has not started."));
+      html('small', {}, isOrdered ? "Replaces the group's last task if that was added the same way and has not started." : "Replaces the group's task that was added the same way and has not started.",
+        ' With a due time, it also replaces one that waits for a retry.'));
     /** A retry of the same task repeats its key, so a lost response adds no duplicate. @type {Map<string, { key: string, time: number }>} */
     const attempts = new Map();
     confirmChange({
       title: 'Add a task',
-      content: [html('div', { class: 'stack' }, field('Data', data), field('Group', group), field('Delay', delay), replaceField)],
+      content: [html('div', { class: 'stack' }, field('Data', data), field('Group', group), field('Delay', delay), atField, replaceField)],
       action: 'Add',
       isHarmless: true,
       async run() {
-        const query = { token, group: group.value.trim(), delay: delay.value.trim(), replace: replace.checked ? 'true' : undefined };
+        const query = { token, group: group.value.trim(), delay: delay.value.trim(), at: at.value && new Date(at.value).toISOString(), replace: replace.checked ? 'true' : undefined };
         const task = JSON.stringify([data.value, query]);
         const first = attempts.get(task);
         const attempt = first ?? { key: crypto.getRandomValues(new Uint32Array(4)).join('-'), time: Date.now() };
         attempts.set(task, attempt);
         const resent = first && Math.max(0, Date.now() - first.time);
-        /** @type {{ data: { cursor: string } }} */
+        /** @type {{ data: { cursor: string, at?: number } }} */
         const receipt = await request(path('channels', id, 'messages'), { method: 'POST', query: { ...query, resent }, text: data.value, key: attempt.key });
         queue.onChange();
+        if (query.at && receipt.data.at === undefined) throw new ApiError(501, 'This node has ignored the due time, so the task was added without it.');
         return withId('Added task ', receipt.data.cursor, '.');
       },
     });
@@ -146,7 +156,8 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
       },
     });
     refresh = list.refresh;
-    const hint = html('p', { class: 'hint' }, STATES[state].hint, ' ', isFinished && kept, isSearch && ' Select Finished to repeat this search.');
+    const meaning = (!isOrdered && UNORDERED_HINTS[state]) || STATES[state].hint;
+    const hint = html('p', { class: 'hint' }, meaning, ' ', isFinished && kept, isSearch && ' Select Finished to repeat this search.');
     body.replaceChildren(html('div', { class: `state-head ${state}` }, hint, all), list.element);
   }
 

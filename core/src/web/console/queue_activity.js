@@ -2,7 +2,7 @@
 
 import { chart } from './chart.js';
 import { html, update } from './dom.js';
-import { duration, exact } from './format.js';
+import { duration, exact, timestamp } from './format.js';
 import { isFailing, isStalled, isUnattended } from './queue_state.js';
 import { Samples } from './samples.js';
 import { notice } from './widgets.js';
@@ -20,7 +20,8 @@ const TOTALS = [['added', 'Added in total'], ['succeeded', 'Succeeded'], ['faile
 /** @param {Channel} queue */
 function warning(queue) {
   if (typeof queue.ready !== 'number') return 'The storage is unavailable, so the state of this queue is unknown.';
-  if (queue.paused) return 'This queue is paused. It accepts tasks, but workers get none until you resume it.';
+  const end = queue.pausedUntil ? `${timestamp(queue.pausedUntil)}, or until ` : '';
+  if (queue.paused) return `This queue is paused. It accepts tasks, but workers get none until ${end}you resume it.`;
   if (isUnattended(queue)) return 'Tasks are ready, but this queue has no workers.';
   if (isStalled(queue)) return `Tasks are ready, but none has started or succeeded for ${duration(queue.stalledFor ?? 0)}. A leased task may have hung.`;
   return isFailing(queue) ? `Every attempt has failed for ${duration(queue.failingFor ?? 0)}. The delayed tasks show their errors.` : '';

@@ -1,10 +1,11 @@
 // The button that pauses or resumes a work queue.
 
-import { path, request } from './api.js';
+import { ApiError, path, request } from './api.js';
 import { confirmChange } from './dialog.js';
 import { html, update } from './dom.js';
+import { duration } from './format.js';
 import { canRead, channelTokens } from './session.js';
-import { withId } from './widgets.js';
+import { field, withId } from './widgets.js';
 
 const PAUSE = { route: 'pause', label: 'Pause', result: 'Paused', effect: 'Workers finish the tasks that they have, and get no new ones. The queue still accepts tasks.' };
 const RESUME = { route: 'resume', label: 'Resume', result: 'Resumed', effect: 'Workers will get tasks again.' };
@@ -21,18 +22,24 @@ export function pauseButton(onChange) {
       element.hidden = typeof channel.paused !== 'boolean' || !canRead(channel);
       element.classList.toggle('primary', Boolean(channel.paused));
       update(element, label);
-      element.onclick = () => confirmChange({
-        title: withId(`${label} `, name, '?'),
-        content: [html('p', {}, effect)],
-        action: label,
-        isHarmless: true,
-        async run() {
-          // Pausing by name would create the queue again after it is deleted.
-          await request(path('channels', channel.id, route), { method: 'POST', query: { token: channelTokens.get(name) } });
-          onChange();
-          return withId(`${result} `, name, '.');
-        },
-      });
+      element.onclick = () => {
+        const length = html('input', { type: 'text', placeholder: 'until you resume it, or such as 30m', autocomplete: 'off' });
+        confirmChange({
+          title: withId(`${label} `, name, '?'),
+          content: [html('p', {}, effect), !channel.paused && field('Duration', length)],
+          action: label,
+          isHarmless: true,
+          async run() {
+            const query = { token: channelTokens.get(name), for: length.value.trim() };
+            // Pausing by name would create the queue again after it is deleted.
+            /** @type {{ data?: { for?: number } | null }} */
+            const { data } = await request(path('channels', channel.id, route), { method: 'POST', query });
+            onChange();
+            if (query.for && !data?.for) throw new ApiError(501, 'This node has ignored the duration, so the queue is paused until you resume it.');
+            return withId(`${result} `, name, data?.for ? ` for ${duration(data.for)}.` : '.');
+          },
+        });
+      };
     },
   };
 }

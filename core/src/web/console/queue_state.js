@@ -40,7 +40,7 @@ export const isFailing = (queue) => (queue.failingFor ?? 0) > FAILING_MS;
  * @param {Channel} queue
  */
 export function stoppedBadge(queue) {
-  if (queue.paused) return badge('paused', 'warn');
+  if (queue.paused) return badge(queue.pausedUntil ? `paused, ${duration(queue.pausedUntil - Date.now())} left` : 'paused', 'warn');
   if (isUnattended(queue)) return badge('no workers', 'bad');
   /** @type {(state: string, text: string) => HTMLElement} */
   const link = (state, text) => html('a', { href: address('channel', { id: queue.name ?? queue.id, state }) }, badge(text, 'bad'));

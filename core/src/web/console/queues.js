@@ -58,5 +58,5 @@ export function showQueues(root, params, signal) {
   const form = filters(params, signal, list.restart, { Search: searchInput('search', 'Part of a name or id') });
   const description = 'Select a count to see those tasks. Open a queue to find a task by its id, or to see finished ones.';
   root.append(heading('Queues', description), form, html('div', { class: 'panel card' }, list.element));
-  if (requiresToken()) root.append(scheduleCard(signal));
+  if (requiresToken()) root.append(scheduleCard(params, signal));
 }

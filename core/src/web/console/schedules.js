@@ -1,15 +1,29 @@
-// The schedules in the node's configuration, with their next runs and their last tasks.
+// The schedules, from the configuration and from the API, with their next runs and their last tasks.
 
-import { request } from './api.js';
+import { hasStatus, path, request } from './api.js';
+import { confirmChange } from './dialog.js';
 import { html } from './dom.js';
 import { NONE } from './format.js';
-import { liveList } from './list.js';
+import { filters, liveList, searchInput } from './list.js';
 import { Table } from './table.js';
-import { card, channelLink, code, moment } from './widgets.js';
+import { badge, card, channelLink, code, moment, rowButton, withId } from './widgets.js';
 
-/** @typedef {{ name: string, queue: string, cron: string, timezone: string, data?: unknown, next: number | null, last: number | null, lastState?: string | null }} Schedule */
+/**
+ * @typedef {object} Schedule
+ * @property {string} name
+ * @property {string} queue
+ * @property {string} cron
+ * @property {string} timezone
+ * @property {unknown} [data]
+ * @property {number | null} next
+ * @property {number | null} last
+ * @property {string | null} [lastState]
+ * @property {'file' | 'api'} [source] A node of 0.10 omits it, and has only the file's schedules.
+ * @property {boolean} [disabled]
+ */
 
 const REFRESH_MS = 5000;
+const PAGE_SIZE = 25;
 /** Longer data is truncated. */
 const CHARACTERS_MAX = 100;
 
@@ -20,22 +34,86 @@ function task({ name, data }) {
   return html('span', {}, code(name), shown && html('small', {}, code(shown)));
 }
 
-/** @param {AbortSignal} signal */
-export function scheduleCard(signal) {
+/**
+ * @param {string} name
+ * @param {() => void} onDone
+ */
+function askToDelete(name, onDone) {
+  confirmChange({
+    title: withId('Delete schedule ', name, '?'),
+    content: [html('p', {}, 'It adds no more tasks, and cannot be restored. The tasks that it has added stay in their queue.')],
+    action: 'Delete',
+    async run() {
+      await request(path('schedules', name), { method: 'DELETE' });
+      onDone();
+      return withId('Deleted schedule ', name, '.');
+    },
+  });
+}
+
+/**
+ * Returns the next page that has a schedule, or the last page.
+ * @param {string | undefined} after
+ * @param {AbortSignal} signal
+ * @returns {Promise<{ data: Schedule[], next?: string | null }>}
+ */
+async function findPage(after, signal) {
+  /** @type {Awaited<ReturnType<typeof findPage>>} */
+  const page = await request('schedules', { query: { limit: PAGE_SIZE, after }, signal });
+  return page.data.length === 0 && page.next ? findPage(page.next, signal) : page;
+}
+
+/**
+ * @param {URLSearchParams} params The view's parameters, of which `schedule` selects one by its name.
+ * @param {AbortSignal} signal
+ */
+export function scheduleCard(params, signal) {
   /** @type {Table<Schedule>} */
   const table = new Table('Schedules', ({ name }) => name, [
     { title: 'Schedule', kind: 'wide', cell: task },
+    { title: 'Source', cell: ({ source }) => source === 'api' ? 'API' : 'file' },
     { title: 'Queue', cell: ({ queue }) => channelLink(queue) },
     { title: 'Cron', cell: ({ cron, timezone }) => html('span', {}, code(cron), html('small', {}, timezone)) },
-    { title: 'Next run', cell: ({ next }) => moment(next) },
+    { title: 'Next run', cell: ({ next, disabled }) => disabled ? html('span', {}, badge('disabled', 'warn'), html('small', {}, 'until it is set again')) : moment(next) },
     { title: 'Last task due', cell: ({ last }) => moment(last) },
     { title: 'Last task', cell: ({ lastState }) => lastState ?? NONE },
+    { title: 'Actions', kind: 'actions', cell: ({ name, source }) => source === 'api' && rowButton('Delete', `schedule ${name}`, () => askToDelete(name, list.refresh)) },
   ]);
+  /** @type {string | undefined} */
+  let next;
+  /** A name that was not found. Asking for it at each refresh would fill the list of refusals. */
+  let missing = '';
+  const search = () => params.get('schedule') ?? '';
+
+  /**
+   * Stored schedules are listed in no order, so paging cannot find one among thousands.
+   * @param {string} name
+   * @param {AbortSignal} signal
+   * @returns {Promise<Schedule[]>}
+   */
+  async function findByName(name, signal) {
+    try {
+      return name === missing ? [] : [(await request(path('schedules', name), { signal })).data];
+    } catch (error) {
+      if (!hasStatus(error, 400, 404)) throw error;
+      missing = name;
+      return [];
+    }
+  }
+
+  const form = filters(params, signal, () => { missing = ''; list.restart(); }, { 'Only this schedule': searchInput('schedule', 'Exact name') });
   const list = liveList(table, signal, {
-    size: Infinity,
+    size: PAGE_SIZE,
     interval: REFRESH_MS,
-    load: (_page, signal) => request('schedules', { signal }),
-    empty: () => html('span', {}, 'This node has no schedules. ', html('a', { href: 'readme#schedules' }, 'Read how to add one'), '.'),
+    after: () => next,
+    async load({ after }, signal) {
+      if (search()) return { data: await findByName(search(), signal) };
+      const page = await findPage(after, signal);
+      next = page.next ?? undefined;
+      return { data: page.data, isCut: next !== undefined };
+    },
+    empty: () => search() ? 'No schedule has this name.' : html('span', {}, 'There are no schedules. ', html('a', { href: 'readme#schedules' }, 'Read how to add one'), '.'),
   });
-  return card('Schedules', html('p', { class: 'hint' }, "Each due time adds a task. A finished task was acknowledged or cancelled. Times are in your browser's time zone."), list.element);
+  const hint = "Each due time adds a task. A finished task was acknowledged or cancelled. Times are in your browser's time zone.";
+  return card('Schedules', html('p', { class: 'hint' }, hint), html('div', { class: 'task-filters' }, form), list.element);
 }

@@ -36,7 +36,7 @@ export const plural = (state, group) => `${state === 'dead' ? 'dead letters' : `
 function runButton({ id, token, onChange }, cursor) {
   return rowButton('Run now', `task ${cursor}`, () => confirmChange({
     title: withId('Run task ', cursor, ' now?'),
-    content: [html('p', {}, "Its delay or backoff ends. The order of its group, a pause and the queue's limits still apply.")],
+    content: [html('p', {}, "Its delay or backoff ends. A pause and the queue's limits still apply, and so does the order of its group in an ordered queue.")],
     action: 'Run now',
     isHarmless: true,
     async run() {
