@@ -181,7 +181,8 @@ export class Outbox {
       const isSafe = isUnknown ? this.#owner.isDeduplicated(content) : needsToken || isSkipped || !isRefusal(status);
       // A 503 without a code may come from a proxy that has forwarded the request. No later refusal, such as `outcome-unknown`, removes the doubt.
       message.isUncertain ||= isUnknown || (status === 503 && !code);
-      if (!isSafe || index < lastPublished) {
+      // Retrying a task of a full group would hold up the tasks of all other groups.
+      if (!isSafe || index < lastPublished || code === 'group-full') {
         return settle({ ...result, status: isSafe && message.isUncertain ? 0 : status });
       }
       if (isUnknown) {

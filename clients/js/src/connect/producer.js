@@ -35,12 +35,14 @@ export class Producer {
   }
 
   /** @param {string} channel @param {unknown} data @param {import('../../wrs.d.ts').PublishOptions} [options] */
-  async publish(channel, data, { name, key, token, delay, group, replace } = {}) {
+  async publish(channel, data, { name, key, token, delay, at, group, replace } = {}) {
     checkSegment(channel);
     // A number would be ambiguous: the backend's `Relay` takes seconds, and timers take milliseconds.
     if (typeof delay === 'number' && delay !== 0) {
       throw new TypeError(`delay needs a unit, as in '${delay}s' or '${delay}ms'.`);
     }
+    // This throws for an invalid `Date`, which JSON would turn into `null`.
+    at = /** @type {Date | undefined} */ (at)?.toISOString?.() ?? at ?? undefined;
     const payload = toPayload(data);
     const size = sizeOf(payload);
     const deadline = Date.now() + RETRY_MS_MAX;
@@ -57,13 +59,13 @@ export class Producer {
         key,
         token: cleanToken(token) ?? undefined,
         delay,
+        at,
         group,
         replace: replace || undefined,
       };
       const result = await this.#enqueue(channel, { content, size, deadline, key });
-      if (replace && !result.group) {
-        throw errorOf({ message: 'Published, but "replace" was ignored.', status: 501 }, true);
-      }
+      const ignored = replace && !result.group ? 'replace' : at && result.at === undefined && 'at';
+      if (ignored) throw errorOf({ message: `Published, but "${ignored}" was ignored.`, status: 501 }, true);
       return { cursor: result.cursor, clients: result.clients, ...(result.group && { group: result.group }) };
     } finally {
       this.#unsentSize -= size;
