@@ -16,6 +16,7 @@ const ATTENTION = 'Queues that need attention';
 const NAMESPACES = {
   jobs: { pattern: 'work-queue', queue: { attempts: 1, concurrency: 20, rate: '600/1m' } },
   kept: { pattern: 'work-queue', queue: { keep: '2d' } },
+  fair: { pattern: 'work-queue', queue: { ordered: false, groupSize: 1000 } },
 };
 const SCHEDULES = { leap: { queue: 'jobs:reports', cron: '0 3 29 2 *', timezone: 'Europe/Berlin', data: { report: MARKUP } } };
 
@@ -38,8 +39,8 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
   // Without the prefix of a proxy.
   const pathOf = (url) => decodeURIComponent(url.slice(node.origin.length).split('?')[0]);
 
-  async function openConsole(t, view, allowed, width = 1280) {
-    const { page, leave } = await visit(browser, node.origin, `/?auth=${SETTINGS.WRS_AUTH_TOKEN}`, { allowed, width, timezoneId: 'UTC' });
+  async function openConsole(t, view, allowed, width = 1280, timezoneId = 'UTC') {
+    const { page, leave } = await visit(browser, node.origin, `/?auth=${SETTINGS.WRS_AUTH_TOKEN}`, { allowed, width, timezoneId });
     t.after(async () => { await page.unrouteAll({ behavior: 'ignoreErrors' }); await leave(); });
     page.setDefaultTimeout(PATIENCE_MS);
     // Views refresh every few seconds, and the tests would spend most of their time waiting for that.
@@ -339,6 +340,89 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     await soon(async () => /^Feb 29, 2024, 02:00\d+ d ago$/.test((await row('Last task due'))[0]), true);
     assert.deepEqual(await row('Last task'), ['dead']);
     await showsOnlyText();
+  });
+
+  test('an operator pages through stored schedules, finds one by its name and deletes it', async (t) => {
+    const names = Array.from({ length: 30 }, (_, index) => `digest-${index}`);
+    await Promise.all(names.map((name) => relay.schedule(name, { queue: 'jobs:reports', cron: '0 3 29 2 *' })));
+    t.after(() => Promise.all(names.map((name) => relay.unschedule(name))));
+    const { page, cells, change, pretend, showsOnlyText } = await openConsole(t, 'queues', /status of 404/);
+    const card = page.getByRole('region', { name: 'Schedules' });
+    await soon(async () => (await cells('Schedules', 'Source'))[0], 'file');
+    assert.equal(await card.getByRole('button', { name: 'Delete schedule leap' }).count(), 0);
+    const seen = await cells('Schedules', 'Schedule');
+    for (let number = 2; seen.length <= names.length; number++) {
+      assert.ok(await card.locator('tbody tr').count() <= 25);
+      await card.getByRole('button', { name: 'Next' }).click();
+      await card.getByText(`Page ${number}`).waitFor();
+      seen.push(...await cells('Schedules', 'Schedule'));
+    }
+    assert.deepEqual(seen.slice(1).sort(), names.toSorted());
+    await showsOnlyText();
+
+    await pretend('/schedules/digest-7', () => ({ disabled: true, next: null }));
+    await page.getByLabel('Only this schedule').fill('digest-7');
+    await soon(() => Promise.all(['Schedule', 'Source', 'Next run'].map((title) => cells('Schedules', title))), [['digest-7'], ['API'], ['disableduntil it is set again']]);
+    await showsOnlyText();
+    await page.unrouteAll({ behavior: 'wait' });
+    await change('Delete');
+    await page.getByText('No schedule has this name.').waitFor();
+    assert.equal(await relay.unschedule('digest-7'), false);
+  });
+
+  test('the settings and hints of a queue depend on whether it is ordered', async (t) => {
+    for (const queue of ['jobs:groups', 'fair:groups']) await relay.publish(queue, 'task');
+    t.after(() => Promise.all(['jobs:groups', 'fair:groups'].map((queue) => relay.deleteChannel(queue))));
+    const { page, open, fact } = await openConsole(t, 'channel?id=jobs:groups&state=blocked');
+    const facts = () => Promise.all(['Groups', 'Group limit', 'Group size'].map(fact));
+    await soon(facts, ['ordered', '1', 'no limit']);
+    await page.getByText('These wait for earlier tasks of their group.').waitFor();
+    await open('channel?id=fair:groups&state=blocked');
+    await soon(facts, ['unordered', 'no limit', '1,000']);
+    await page.getByText('These wait for a leased task of their group').waitFor();
+    await page.getByRole('button', { name: /^Ready/ }).click();
+    await page.getByText('Their groups take turns.').waitFor();
+  });
+
+  test('an operator adds a task for a time of their own zone, and pauses for a duration', async (t) => {
+    const queue = 'jobs:timers';
+    await relay.publish(queue, 'task');
+    const { page, open, cells, showsOnlyText } = await openConsole(t, `channel?id=${queue}&state=delayed`, /status of 400/, 360, 'Asia/Tokyo');
+    t.after(() => relay.deleteChannel(queue));
+    const dialog = page.getByRole('dialog');
+    const submit = async (label, text) => { await dialog.getByLabel(label).fill(text); await page.keyboard.press('Enter'); };
+    const day = new Date(Date.now() + 100 * 86400000).toISOString().slice(0, 10);
+    await page.getByRole('button', { name: 'Add a task' }).click();
+    for (const [label, text] of [['Data', 'reminder'], ['Due at', `${day}T09:30`]]) await dialog.getByLabel(label).fill(text);
+    await submit('Delay', '1h');
+    await dialog.locator('.notice:not(:empty)').waitFor();
+    await submit('Delay', '');
+    await soon(() => cells('Delayed tasks', 'Task'), ['reminder']);
+    assert.equal((await manage(node, 'GET', `/channels/${queue}/tasks?state=delayed`))[0].due, Date.parse(`${day}T09:30:00+09:00`));
+
+    await page.getByRole('button', { name: 'Pause' }).click();
+    await submit('Duration', '2h');
+    await page.getByText(/workers get none until .*\d:\d\d, or until you resume it/).waitFor();
+    await showsOnlyText();
+    await open('overview');
+    await soon(() => cells(ATTENTION, 'Problem'), ['paused, 2 h left']);
+    await showsOnlyText();
+  });
+
+  test('a time or a duration that the node has ignored is reported', async (t) => {
+    const queue = 'jobs:ignored';
+    await relay.publish(queue, 'task');
+    const { page } = await openConsole(t, `channel?id=${queue}`);
+    t.after(() => relay.deleteChannel(queue));
+    await page.route(/[?&](at|for)=/, async (route) => route.fulfill({ response: await route.fetch({ url: route.request().url().split('?')[0] }) }));
+    const dialog = page.getByRole('dialog');
+    for (const [button, fields] of [['Add a task', { Data: 'early', 'Due at': '2030-01-01T00:00' }], ['Pause', { Duration: '1h' }]]) {
+      await page.getByRole('button', { name: button }).click();
+      for (const [label, text] of Object.entries(fields)) await dialog.getByLabel(label).fill(text);
+      await dialog.getByRole('button', { name: button.split(' ')[0] }).click();
+      await dialog.getByText('This node has ignored the').waitFor();
+      await dialog.getByRole('button', { name: 'Go back' }).click();
+    }
   });
 
   test('old tasks without workers are a problem, and unknown values are not shown as zero', async (t) => {

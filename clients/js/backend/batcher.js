@@ -3,6 +3,9 @@
 // A channel has one request in flight. Messages that wait for it share the next request, so concurrent callers need few round trips.
 // The batches of different channels that start together share a request too. Each keeps its own publisher and its own retries, so a
 // channel that fails holds up no other. A response waits for the slowest store of its request, so namespaces never share one.
+//
+// A task of a full group must not hold up its channel. It moves to a batcher of its own group, which retries it. The group's later
+// tasks follow it there for as long as that batcher has any, so they stay in order.
 import { endOfIteration, now } from './clock.js';
 import { Delivery, relayError, retryPending, sendAttempt } from './delivery.js';
 import { JsonText, RelayError, warn } from './http.js';
@@ -10,7 +13,7 @@ import { KEY_LENGTH_MAX, UNSETTLED_MAX } from './keys.js';
 
 /** @import { Http } from './http.js' */
 /** @import { Receipt } from './types.js' */
-/** @typedef {{ fields: string, size: number, hasKey: boolean, group?: string | number, replace?: boolean }} Message `fields` is JSON without its braces. */
+/** @typedef {{ fields: string, size: number, hasKey: boolean, hasAt: boolean, group?: string | number, replace?: boolean }} Message `fields` is JSON without its braces. */
 /** @typedef {{ deliveries: ChannelDelivery[], room: number, window: number, isFailing: boolean, done: Promise<void> }} Batch */
 /** @typedef {{ batches: ChannelDelivery[][], room: number, done: Promise<void> }} SharedRequest */
 
@@ -48,6 +51,7 @@ export function encodeMessage(message) {
     fields,
     size: Buffer.byteLength(fields),
     hasKey: message.key !== undefined,
+    hasAt: message.at !== undefined,
     group: message.group,
     replace: message.replace,
   };
@@ -57,18 +61,29 @@ export function encodeMessage(message) {
 class ChannelDelivery extends Delivery {
   /** Lets the caller continue before the rest of the batch has ended. @type {((value?: unknown) => void) | undefined} */
   release;
+  /** Set once the batcher of a full group has taken over. Resolves to the finished delivery. @type {Promise<ChannelDelivery> | undefined} */
+  moved;
 
-  /** @param {Message} message @param {string} channel */
-  constructor(message, channel) {
-    super();
+  /** @param {Message} message @param {string} channel @param {ChannelDelivery} [earlier] */
+  constructor(message, channel, earlier) {
+    super(earlier);
     this.message = message;
     this.channel = channel;
+  }
+
+  get isPending() {
+    return !this.moved && super.isPending;
   }
 
   /** Deliveries with the same value must be stored in order. A message without a group has none. */
   get lane() {
     const { group } = this.message;
     return group || group === 0 ? `${this.channel} ${group}` : undefined;
+  }
+
+  /** Deliveries with the same value count towards the same `groupSize`. A user's tasks without a group share one. */
+  get quota() {
+    return this.lane ?? this.channel;
   }
 }
 
@@ -80,10 +95,14 @@ export class Batcher {
   #open = new Map();
   /** The limit for a batch's requests. It is halved when one is too large. */
   #bodyBytesMax = BATCH_BYTES_MAX;
+  /** The batchers of full groups and their unfinished deliveries, by `quota`. @type {Map<string, { batcher: Batcher, count: number }>} */
+  #fullGroups = new Map();
+  #isForOneGroup;
 
   /** @param {Http} http */
-  constructor(http) {
+  constructor(http, isForOneGroup = false) {
     this.#http = http;
+    this.#isForOneGroup = isForOneGroup;
   }
 
   /** Returns a receipt or an error for each channel. @param {string[]} channels @param {Message | Promise<Message>} message */
@@ -100,8 +119,12 @@ export class Batcher {
     await this.#newest.get(channel)?.done.catch(() => {});
   }
 
-  /** Publishes to channels of one namespace, and returns the finished deliveries. @param {string[]} channels @param {Message | Promise<Message>} message */
-  async publishInNamespace(channels, message) {
+  /**
+   * Publishes to channels of one namespace, and returns the finished deliveries.
+   * @param {string[]} channels @param {Message | Promise<Message>} message @param {ChannelDelivery} [earlier] The delivery that has moved here.
+   * @returns {Promise<ChannelDelivery[]>}
+   */
+  async publishInNamespace(channels, message, earlier) {
     const size = 'then' in message || channels.length !== 1 ? Infinity : sizeOf({ message, channel: channels[0] });
     const newest = this.#newest.get(channels[0]);
     const batch =
@@ -110,14 +133,16 @@ export class Batcher {
         : this.#enqueue(channels, message);
     batch.room -= size;
     const ready = 'then' in message ? await message : message;
-    const deliveries = channels.map((channel) => new ChannelDelivery(ready, channel));
+    const deliveries = channels.map((channel) => new ChannelDelivery(ready, channel, earlier));
     for (const delivery of deliveries) batch.deliveries.push(delivery);
     await new Promise((resolve, reject) => {
       // A message for several channels has a batch to itself.
       if (deliveries.length === 1) deliveries[0].release = resolve;
       batch.done.then(resolve, reject);
     });
-    return deliveries;
+    return deliveries.some(({ moved }) => moved)
+      ? Promise.all(deliveries.map((each) => each.moved ?? each))
+      : deliveries;
   }
 
   /** @param {string[]} channels @param {Message | Promise<Message>} firstMessage */
@@ -168,7 +193,9 @@ export class Batcher {
       // During an outage, the time in the queue counts as time spent retrying.
       await this.#deliver(part, bytes, batch.isFailing ? queued : startedAt);
       if (rest.length) for (const { release } of part) release?.();
-      batch.isFailing = part.some(({ outcome }) => outcome instanceof RelayError && outcome.isTemporary);
+      batch.isFailing = part.some(
+        ({ outcome, moved }) => !moved && outcome instanceof RelayError && outcome.isTemporary,
+      );
       // A quick refusal says nothing about the link, and the size of a list is not known.
       const carried = batch.isFailing || bytes === Infinity ? 0 : (bytes * WINDOW_MS) / (now() - startedAt);
       batch.window = Math.max(SMALL_BODY_BYTES, Math.min(carried, batch.window * WINDOW_GROWTH_MAX, BATCH_BYTES_MAX));
@@ -177,6 +204,7 @@ export class Batcher {
 
   /** Gives each delivery its outcome. @param {ChannelDelivery[]} deliveries @param {number} size @param {number} since */
   async #deliver(deliveries, size, since) {
+    deliveries = this.#moveFullGroups(deliveries);
     const publisher = this.#http.publishers.borrow();
     for (const { message } of deliveries) {
       if (!message.hasKey) message.fields += `,"key":"${publisher.nextKey()}"`;
@@ -206,7 +234,8 @@ export class Batcher {
         await retryPending(this.#http, deliveries, attempt, options);
       }
     } finally {
-      this.#http.publishers.giveBack(publisher);
+      // The next borrower would let the server forget the keys that a full group's batcher still retries.
+      if (!deliveries.some(({ moved }) => moved)) this.#http.publishers.giveBack(publisher);
     }
   }
 
@@ -235,6 +264,8 @@ export class Batcher {
 
   /** Makes one attempt, in one request. @param {ChannelDelivery[][]} batches @param {() => void} [betweenParts] */
   async #send(batches, betweenParts) {
+    batches = batches.map((batch) => this.#moveFullGroups(batch)).filter(({ length }) => length);
+    if (!batches.length) return;
     const deliveries = batches.length === 1 ? batches[0] : batches.flat();
     const isOneMessage = deliveries.every(({ message }) => message === deliveries[0].message);
     const messages = isOneMessage
@@ -254,7 +285,9 @@ export class Batcher {
       const explained = response.data.findIndex((/** @type {any} */ { status }) => status >= 300);
       for (const [index, delivery] of deliveries.entries()) {
         delivery.record(readResult(delivery, response.data[index], index === explained ? response.message : undefined));
+        if (response.data[index].code === 'group-full') this.#onGroupFull(delivery);
       }
+      this.#moveFullGroups(deliveries);
     } catch (caught) {
       const error = relayError(caught);
       // Nothing was published, and one bad message must not fail those of other callers.
@@ -262,6 +295,27 @@ export class Batcher {
       else if (batches.length > 1) await Promise.all(batches.map((batch) => this.#send([batch])));
       else await this.#sendSmaller(deliveries, error, betweenParts);
     }
+  }
+
+  /** @param {ChannelDelivery} delivery */
+  #onGroupFull({ quota, isPending }) {
+    if (this.#isForOneGroup || !isPending || this.#fullGroups.has(quota)) return;
+    this.#fullGroups.set(quota, { batcher: new Batcher(this.#http, true), count: 0 });
+  }
+
+  /** Passes the pending tasks of full groups to their batchers, and returns the others. @param {ChannelDelivery[]} deliveries */
+  #moveFullGroups(deliveries) {
+    if (!this.#fullGroups.size) return deliveries;
+    for (const delivery of deliveries) {
+      const group = this.#fullGroups.get(delivery.quota);
+      if (!group || !delivery.isPending) continue;
+      group.count += 1;
+      delivery.moved = group.batcher
+        .publishInNamespace([delivery.channel], { ...delivery.message }, delivery)
+        .then(([finished]) => finished)
+        .finally(() => --group.count || this.#fullGroups.delete(delivery.quota));
+    }
+    return deliveries.filter(({ moved }) => !moved);
   }
 
   /**
@@ -337,8 +391,14 @@ function heldBack(scope, { message, status, code, retryAfter }) {
   );
 }
 
+/** @param {string} channel @param {string} option @param {string} need */
+function ignoredOption(channel, option, need) {
+  const text = `The message was published, but ${channel} has ignored "${option}". That needs a work queue and ${need}.`;
+  return Object.assign(new RelayError(text, 501), { isUncertain: true });
+}
+
 /** @param {ChannelDelivery} delivery @param {any} result @param {string} [explanation] */
-function readResult({ channel, message: { group, replace } }, result, explanation) {
+function readResult({ channel, message: { group, replace, hasAt } }, result, explanation) {
   const { status, code, retryAfter, cursor = null, clients = 0 } = result;
   if (status >= 300) {
     return new RelayError(
@@ -348,13 +408,8 @@ function readResult({ channel, message: { group, replace } }, result, explanatio
       retryAfter,
     );
   }
-  if (replace && result.group === undefined) {
-    const error = new RelayError(
-      `The message was published, but ${channel} has ignored "replace". That needs a work queue and a group.`,
-      501,
-    );
-    return Object.assign(error, { isUncertain: true });
-  }
+  if (replace && result.group === undefined) return ignoredOption(channel, 'replace', 'a group');
+  if (hasAt && result.at === undefined) return ignoredOption(channel, 'at', 'wrs 0.11');
   if ((group || group === 0) && result.group !== String(group)) {
     warn(`${channel} has ignored the group. It is not a work queue.`);
   }

@@ -25,6 +25,13 @@ export class Delivery {
   /** The start of the first attempt that may have stored the message. @type {Instant | undefined} */
   #uncertainSince;
 
+  /** @param {Delivery<Result>} [earlier] Attempts at the same message, which this delivery continues. */
+  constructor(earlier) {
+    if (!earlier) return;
+    this.#outcome = earlier.#outcome;
+    this.#uncertainSince = earlier.#uncertainSince;
+  }
+
   /** The result or the error so far. */
   get outcome() {
     return this.#outcome;

@@ -31,8 +31,10 @@ const REPEAT_WARNING_MS = 60_000;
 
 export const warn = (/** @type {unknown[]} */ ...parts) => console.warn('wrs-client:', ...parts);
 export const checkName = (/** @type {unknown} */ text) => checkSegment(text, BadName);
+export const encodeSegment = (/** @type {unknown} */ text) =>
+  encodeURIComponent(checkName(text)).replaceAll('%3A', ':');
 export const channelPath = (/** @type {string[]} */ ...segments) =>
-  `/channels/${segments.map((segment) => encodeURIComponent(checkName(segment)).replaceAll('%3A', ':')).join('/')}`;
+  `/channels/${segments.map(encodeSegment).join('/')}`;
 
 /** @param {number | null} [seconds] */
 export function duration(seconds) {

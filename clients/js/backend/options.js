@@ -3,9 +3,9 @@ import { warn } from './http.js';
 
 const KNOWN = {
   'new Relay': ['retryFor', 'fetch'],
-  'new Nack': ['delay', 'dead'],
-  'new Release': ['delay'],
-  publish: ['name', 'user', 'key', 'delay', 'group', 'replace', 'traceparent', 'tracestate'],
+  'new Nack': ['delay', 'at', 'dead'],
+  'new Release': ['delay', 'at', 'pause'],
+  publish: ['name', 'user', 'key', 'delay', 'at', 'group', 'replace', 'traceparent', 'tracestate'],
   stream: ['task', 'interval', 'lastAttempt'],
   closeStream: ['error'],
   history: ['since'],
@@ -28,7 +28,8 @@ const ADVICE = new Map(
     limiter: 'Set "queue.rate" in the settings of the queue.',
     rate: 'Set "queue.rate" in the settings of the queue.',
     removeOnComplete: 'Set "queue.keep" in the settings of the queue.',
-    repeat: 'Add a schedule to the configuration of the server.',
+    repeat: 'Call schedule(name, { queue, cron }).',
+    for: 'To pause for a while, call pause(queue, seconds).',
     lockDuration: 'Pass "lease" to work, in seconds.',
     timeout: 'To limit an attempt, pass "timeLimit" to work, in seconds.',
     signal: 'Pass it as "stop" to work, follow or followFeed.',

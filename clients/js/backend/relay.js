@@ -1,8 +1,10 @@
 // The client. types.d.ts documents its methods.
+import { types } from 'node:util';
 import { checkPath } from '../src/segments.js';
 import { Batcher, encodeMessage } from './batcher.js';
+import { dueTime } from './due.js';
 import { Feed, follow, loadHistory, loadOccupancy } from './follow.js';
-import { Http, RelayError, channelPath, checkName, duration } from './http.js';
+import { Http, RelayError, channelPath, checkName, duration, encodeSegment } from './http.js';
 import { checkOptions } from './options.js';
 import { payload } from './payload.js';
 import { BadName, ForeignResponse } from './responses.js';
@@ -14,7 +16,7 @@ import { tracer } from './tracing.js';
 import { Worker } from './worker.js';
 
 /** @import { Span } from './tracing.js' */
-/** @import { FollowOptions, PublishOptions, RelayOptions, StreamOptions, StreamWriter, Task, WorkOptions } from './types.js' */
+/** @import { FollowOptions, PublishOptions, RelayOptions, ScheduleOptions, StreamOptions, StreamWriter, Task, WorkOptions } from './types.js' */
 
 /** @param {Map<string, RelayError>} failed @param {number} total */
 function summarize(failed, total) {
@@ -36,6 +38,9 @@ function refuseGroup(method, options) {
   }
   checkOptions(method, options);
 }
+
+/** @param {string} name */
+const schedulePath = (name) => `/schedules/${encodeSegment(name)}`;
 
 export class Relay {
   #http;
@@ -66,9 +71,9 @@ export class Relay {
 
   /** @param {string | readonly string[]} channel @param {unknown} data @param {PublishOptions} options @param {Span} [span] @returns {Promise<any>} */
   async #publish(channel, data, options, span) {
-    const { name, user, key, delay, group, replace, traceparent, tracestate } = checkOptions('publish', options);
+    const { name, user, key, delay, at, group, replace, traceparent, tracestate } = checkOptions('publish', options);
     const trace = traceparent ? { traceparent, tracestate: tracestate ?? undefined } : span?.traceContext();
-    const wait = duration(delay);
+    const [wait, due] = [duration(delay), dueTime({ at, delay })];
     /** @param {{ type?: string, data: string }} content */
     const toMessage = (content) =>
       encodeMessage({
@@ -78,6 +83,7 @@ export class Relay {
         user,
         key: key ?? undefined,
         delay: wait,
+        at: due,
         group,
         replace: replace || undefined,
         ...trace,
@@ -165,10 +171,17 @@ export class Relay {
     await (stop ? run(stop) : untilSignal(run));
   }
 
-  /** @param {string} queue */
-  async pause(queue, options = {}) {
-    refuseGroup('pause', options);
-    await this.#http.request('POST', channelPath(queue, 'pause'));
+  /** @param {string} queue @param {number | null} [seconds] */
+  async pause(queue, seconds) {
+    // Other libraries take options here. A `Date` is none, and ignoring it would pause for good.
+    if (types.isDate(seconds)) throw new TypeError('Expected pause(queue, seconds), but got a Date.');
+    if (seconds && typeof seconds === 'object') refuseGroup('pause', seconds);
+    const length = typeof seconds === 'object' ? undefined : duration(seconds);
+    const { data } = await this.#http.request('POST', channelPath(queue, 'pause'), length && { for: length });
+    if (length && data?.for === undefined) {
+      const text = `${queue} is paused until you resume it, because the server has ignored the duration. That needs wrs 0.11.`;
+      throw Object.assign(new RelayError(text, 501), { isUncertain: true });
+    }
   }
 
   /** @param {string} queue */
@@ -196,6 +209,36 @@ export class Relay {
       return true;
     } catch (error) {
       if (error instanceof RelayError && error.code === 'no-task') return false;
+      throw error;
+    }
+  }
+
+  /** @param {string} queue @param {string | number} group */
+  async cancelGroup(queue, group) {
+    // Without a group, this route cancels the tasks of all groups.
+    const name = encodeSegment(typeof group === 'number' ? String(group) : group);
+    let count = 0;
+    // Cancelling any other task activates a blocked one, which a worker could then lease.
+    for (const state of ['blocked', 'delayed', 'ready']) {
+      const path = `${channelPath(queue, 'tasks', 'all', 'cancel')}?state=${state}&group=${name}`;
+      count += (await this.#http.request('POST', path, undefined, { needs: 'data' })).data.count;
+    }
+    return count;
+  }
+
+  /** @param {string} name @param {ScheduleOptions} options */
+  async schedule(name, options) {
+    // The server refuses an unknown option. Ignoring one, such as `tz`, would run the schedule at the wrong times.
+    return (await this.#http.request('PUT', schedulePath(name), options, { needs: 'data' })).data;
+  }
+
+  /** @param {string} name */
+  async unschedule(name) {
+    try {
+      await this.#http.request('DELETE', schedulePath(name));
+      return true;
+    } catch (error) {
+      if (error instanceof RelayError && error.code === 'no-schedule') return false;
       throw error;
     }
   }

@@ -1,7 +1,7 @@
 // Reads the `delay` of a `Nack` or a `Release`. clients/retry-delays.json has the cases, which the Python package shares.
 
 // The server's limit.
-const SECONDS_MAX = 30 * 86400;
+const SECONDS_MAX = 366 * 86400;
 // `Date.parse` alone would accept almost any text with a digit.
 const HTTP_DATE = /^[A-Z][a-z]{2,8},? .+ \d\d:\d\d:\d\d (?:GMT|UTC|[+-]\d{4}|(\d{4}))$/;
 

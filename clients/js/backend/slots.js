@@ -4,14 +4,16 @@
 // a long poll asks for the slots that stay free. Each request reserves the slots that it asks for, so acks need not wait for the poll.
 import { ACK_WITHOUT_RESULT, batchBody, takeBatch } from './acks.js';
 import { endOfIteration, now, sleep } from './clock.js';
-import { Backoff, JsonText, RelayError, channelPath, duration, temporary, warn, warnOfRetry } from './http.js';
+import { Backoff, RelayError, channelPath, duration, temporary, warn, warnOfRetry } from './http.js';
 import { isSuspect, postponement, quarantine } from './quarantine.js';
+import { Reporter } from './reporter.js';
 
 /** @import { Finished } from './acks.js' */
 /** @import { Http } from './http.js' */
 /** @import { LeaseLength } from './lease-length.js' */
 /** @typedef {{ lease: string, cursor: string, attempt: number, leaseLost?: boolean }} Leased */
-/** @typedef {{ action: 'ack' | 'nack' | 'release', options: Record<string, unknown>, result?: string }} Outcome `result` is JSON. */
+/** @typedef {{ delay?: string, at?: string, [option: string]: unknown }} OutcomeOptions */
+/** @typedef {{ action: 'ack' | 'nack' | 'release', options: OutcomeOptions, result?: string }} Outcome `result` is JSON. */
 
 // A request for tasks is never abandoned, because a lost response costs an attempt. So this is how long an idle worker takes to stop.
 const WAIT = '2s';
@@ -33,6 +35,7 @@ export class Slots {
   #attempt;
   #name;
   #expectsRecords;
+  #reporter;
   /** The tasks whose handlers run, or are about to. */
   #running = 0;
   /** The running tasks that `run` does not wait for. @type {Set<Leased>} */
@@ -68,6 +71,7 @@ export class Slots {
     this.#attempt = attempt;
     this.#name = name;
     this.#expectsRecords = results;
+    this.#reporter = new Reporter(queue, (path, body) => this.#post(path, body));
   }
 
   get running() {
@@ -244,8 +248,7 @@ export class Slots {
     this.#reporting += 1;
     quarantine.beginRequest();
     try {
-      const body = result ? new JsonText(`{"result":${result}}`) : options;
-      await this.#http.retry(() => this.#post(channelPath(this.#queue, 'leases', lease, action), body), { since });
+      await this.#http.retry(() => this.#reporter.send({ lease, cursor }, { action, options, result }), { since });
     } catch (error) {
       const { status, message } = /** @type {RelayError} */ (error);
       if (result) {

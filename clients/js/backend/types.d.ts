@@ -102,18 +102,47 @@ export interface Receipt {
   clients: number;
 }
 
+/** A `Date`, or an RFC 3339 time with an offset, at most 366 days ahead. A past time means now. Anything else is a `TypeError`. */
+export type DueTime = Date | string | null;
+
+export interface ScheduleOptions {
+  queue: string;
+  cron: string;
+  /** An IANA name, such as `Europe/Berlin`. The default is UTC. */
+  timezone?: string;
+  /** Any JSON value. Each task is `{ due, data }`. */
+  data?: unknown;
+}
+
+/** Times are Unix milliseconds. */
+export interface Schedule extends ScheduleOptions {
+  name: string;
+  timezone: string;
+  next: number | null;
+  /** When its last task was due. */
+  last: number | null;
+  lastState: string | null;
+  source: 'file' | 'api';
+}
+
 export interface PublishOptions {
   name?: string;
   /** The sender. It needs the API token. */
   user?: string;
   /** Your own idempotency key, which also covers a second call. Without it, the retries of this call are still stored once. */
   key?: string;
-  /** How long a task waits before it is ready. */
+  /** How long a task waits before it is ready, up to 366 days. */
   delay?: number;
-  /** Tasks of one group run in order. */
+  /** Instead of `delay`: when the task is ready. If the server publishes the message and ignores `at`, the call rejects with the status 501. */
+  at?: DueTime;
+  /**
+   * Tasks of one group run in order, unless the queue has `ordered = false`. While a group has reached the queue's `groupSize`, its
+   * tasks are retried in order, and those of other groups overtake them. After `retryFor`, they fail with the code `group-full`.
+   */
   group?: string | number;
   /**
    * Replaces the last task of `group`, if that was also added with `replace`, has the same `name` and `user`, and has never been leased.
+   * With `at`, it also replaces a task that waits after a release or a failure, and the new time wins. With `delay`, the earlier time does.
    * If the channel publishes the message and ignores `replace`, the call rejects with the status 501.
    */
   replace?: boolean;
@@ -204,8 +233,11 @@ export class Relay {
   recheck(filter: { user?: string; channel?: string }): Promise<{ checked: number; ended: number }>;
   /** Calls `handler` for each task, which is acknowledged unless it throws. Resolves once the worker has stopped and all handlers have ended. */
   work(queue: string, handler: (task: Task) => unknown, options?: WorkOptions): Promise<void>;
-  /** Starts no further leases on this queue, for any worker, until `resume`. Running tasks and publishes continue. */
-  pause(queue: string): Promise<void>;
+  /**
+   * Starts no further leases on this queue, for any worker, until `resume` or for `seconds`. Running tasks and publishes continue. It never
+   * shortens another pause. If the server pauses the queue and ignores `seconds`, the call rejects with the status 501.
+   */
+  pause(queue: string, seconds?: number | null): Promise<void>;
   /** Ends a pause. Both calls are safe to repeat. */
   resume(queue: string): Promise<void>;
   /** Returns a task, or its record if it has finished in a queue with `keep`. Null if there is neither. */
@@ -217,6 +249,12 @@ export class Relay {
   result(queue: string, cursor: string, options?: { timeout?: number }): Promise<any>;
   /** Deletes a task, and cancels its handler within about two seconds. False if the task was already gone. */
   cancel(queue: string, cursor: string): Promise<boolean>;
+  /** Deletes the waiting tasks of a group, and returns their number. Running tasks and dead letters stay. */
+  cancelGroup(queue: string, group: string | number): Promise<number>;
+  /** Creates or replaces a schedule, and returns it. Repeating the call changes nothing. */
+  schedule(name: string, options: ScheduleOptions): Promise<Schedule>;
+  /** Deletes a schedule. The tasks that it has added stay. False if it was already gone. */
+  unschedule(name: string): Promise<boolean>;
   /** Deletes a channel with its history, on all relays if it is shared. False if it was already gone. */
   deleteChannel(channel: string): Promise<boolean>;
   /** Calls any JSON route, and returns the response's body. After an unknown outcome, only GET and PUT are retried. */
@@ -271,17 +309,22 @@ export interface OpenTelemetryApi {
 /** Makes a span for each `publish` and each attempt at a task, in all clients of this process. */
 export function instrument(api: OpenTelemetryApi): void;
 
-/** Seconds, or the text of a `Retry-After` header. It is clamped to 0 to 30 days. Anything else fails the attempt, with the queue's backoff. */
+/** Seconds, or the text of a `Retry-After` header. It is clamped to 0 to 366 days. Anything else fails the attempt, with the queue's backoff. */
 export type RetryDelay = number | string | null;
 
-/** Throw it in a handler to fail the attempt. `delay` replaces the backoff, and `dead` makes the task a dead letter. */
+/** Throw it in a handler to fail the attempt. `delay` or `at` replaces the backoff, and `dead` makes the task a dead letter. */
 export class Nack extends Error {
-  constructor(error?: string, options?: { delay?: RetryDelay; dead?: boolean });
+  constructor(error?: string, options?: { delay?: RetryDelay; at?: DueTime; dead?: boolean });
 }
 
-/** Throw it in a handler to give the task back without using an attempt. */
+/**
+ * Throw it in a handler to give the task back without using an attempt. It runs again after `delay`, or at the time `at`.
+ *
+ * `pause` also pauses the whole queue until then. It needs the right to manage the queue, and fails the attempt without `delay` or `at`.
+ * If the server refuses the pause, the worker logs that, and only this task waits. If it refuses `at`, the worker sends a delay instead.
+ */
 export class Release extends Error {
-  constructor(options?: { delay?: RetryDelay });
+  constructor(options?: { delay?: RetryDelay; at?: DueTime; pause?: boolean });
 }
 
 /** The request is not from wrs, is too old, or is of another type than expected. */

@@ -5,6 +5,7 @@ import { inspect, types } from 'node:util';
 import { ACK, ackWith } from './acks.js';
 import { Cancellation, timeLimitText } from './cancellation.js';
 import { TimerGroup } from './clock.js';
+import { dueTime } from './due.js';
 import { parseTask } from './events.js';
 import { describe, errorText, stackText, truncate } from './failure.js';
 import { duration, warn } from './http.js';
@@ -38,11 +39,12 @@ export class Nack extends Error {
   name = 'Nack';
   [ACTION] = 'nack';
 
-  /** @param {string} error @param {{ delay?: RetryDelay, dead?: boolean }} options */
+  /** @param {string} error @param {{ delay?: RetryDelay, at?: Date | string | null, dead?: boolean }} options */
   constructor(error = '', options = {}) {
     super(error);
-    const { delay, dead = false } = checkOptions('new Nack', options);
+    const { delay, at, dead = false } = checkOptions('new Nack', options);
     this.delay = delay;
+    this.at = dueTime({ at, delay });
     this.dead = dead;
   }
 }
@@ -51,28 +53,39 @@ export class Release extends Error {
   name = 'Release';
   [ACTION] = 'release';
 
-  /** @param {{ delay?: RetryDelay }} options */
+  /** @param {{ delay?: RetryDelay, at?: Date | string | null, pause?: boolean }} options */
   constructor(options = {}) {
     super();
-    this.delay = checkOptions('new Release', options).delay;
+    const { delay, at, pause = false } = checkOptions('new Release', options);
+    this.delay = delay;
+    this.at = dueTime({ at, delay });
+    this.pause = pause;
   }
+}
+
+/** Says why the time of a `Nack` or a `Release` is unusable, or is empty. @param {any} error */
+function faultOf({ delay, at, pause }) {
+  const seconds = retryDelay(delay);
+  if (Number.isNaN(seconds)) return `The delay ${inspect(delay)} is neither seconds nor an HTTP date.`;
+  return pause && !at && seconds === undefined ? 'A Release with pause needs a delay or at.' : '';
 }
 
 /** @param {any} error @returns {error is Nack} */
 export const isNack = (error) => error?.[ACTION] === 'nack';
 /** One with an unusable delay is a failure, or its task would run without pause or end. @param {any} error @returns {boolean} */
-export const isRelease = (error) => error?.[ACTION] === 'release' && !Number.isNaN(retryDelay(error.delay));
+export const isRelease = (error) => error?.[ACTION] === 'release' && !faultOf(error);
 
 /** @param {Task} task @param {any} error What the handler has thrown. @returns {Outcome} */
 function outcomeOf(task, error) {
   if (error?.[ACTION]) {
-    const seconds = retryDelay(error.delay);
-    const fault = Number.isNaN(seconds) ? `The delay ${inspect(error.delay)} is neither seconds nor an HTTP date.` : '';
+    const fault = faultOf(error);
     if (fault) warn(`Task ${task.cursor} failed in attempt ${task.attempt}. ${fault}`);
-    const delay = fault ? undefined : duration(seconds);
-    if (isRelease(error)) return { action: 'release', options: { delay } };
+    const due = { delay: fault ? undefined : duration(retryDelay(error.delay)), at: error.at };
+    // The server refuses a pause of no length, as from `Retry-After: 0`.
+    const pause = error.pause && due.delay !== duration(0) ? true : undefined;
+    if (isRelease(error)) return { action: 'release', options: { ...due, pause } };
     const stack = stackText(error);
-    return { action: 'nack', options: { delay, dead: error.dead, error: errorText(error.message || fault), stack } };
+    return { action: 'nack', options: { ...due, dead: error.dead, error: errorText(error.message || fault), stack } };
   }
   warn(`Task ${task.cursor}${task.name ? ` (${task.name})` : ''} failed in attempt ${task.attempt}.`, error);
   return { action: 'nack', options: { error: errorText(describe(error)), stack: stackText(error) } };

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { after, before, describe, mock, test } from 'node:test';
 import { WebSocket } from 'ws';
-import { Nack, Relay } from '../backend/index.js';
+import { Nack, Relay, Release } from '../backend/index.js';
 import { connect } from '../src/index.js';
 import { preferTransport } from '../src/preferred-transport.js';
 import { startServer } from '../testing/index.js';
@@ -229,4 +229,212 @@ describe('jobs', { timeout: 2 * PATIENCE_MS }, () => {
       await assert.rejects(publish('d', { replace: true }), { status: 400, isUncertain: false });
     },
   );
+
+  const inDays = (days) => new Date(Date.now() + days * 86400_000);
+  const assertNear = (time, wanted) => assert.ok(Math.abs(time - wanted) < 20_000, `${time - wanted} ms off`);
+  /** Makes the server behave like 0.10, which ignores these options. */
+  const dropping =
+    (...options) =>
+    (request) => {
+      const kept = (name, value) => (options.includes(name) ? undefined : value);
+      if (request.text) request.text = JSON.stringify(JSON.parse(request.text), kept);
+    };
+
+  onPublishers(
+    'a timer is set, moved and cancelled by its group',
+    () => server,
+    async ({ name, relay, get }, publish) => {
+      const dues = async () => (await get('/tasks?state=delayed')).map(({ due }) => due);
+      const [first, second] = [inDays(2), inDays(365)];
+      await publish('a', { at: first, group: '7', replace: true });
+      assert.deepEqual(await dues(), [first.getTime()]);
+      const withOffset = new Date(second.getTime() + 7200_000).toISOString().replace('Z', '+02:00');
+      await publish('b', { at: withOffset, group: '7', replace: true });
+      assert.deepEqual(await dues(), [second.getTime()]);
+      await publish('past', { at: new Date(0), group: 'other' });
+      await publish('now', { at: null });
+      assert.deepEqual([await relay.cancelGroup(name, 7), await dues(), (await get()).ready], [1, [], 2]);
+    },
+  );
+
+  onPublishers(
+    'an invalid time adds no task',
+    () => server,
+    async ({ get }, publish) => {
+      await publish('valid');
+      for (const at of [new Date(NaN), '2027-03-01T09:00:00', '2027-02-30T09:00:00Z', '', 0, Date.now(), inDays(367)]) {
+        await assert.rejects(publish('a', { at }), (error) => !error.isUncertain, String(at));
+      }
+      assert.deepEqual(await get().then(({ ready, delayed }) => [ready, delayed]), [1, 0]);
+    },
+  );
+
+  onPublishers(
+    'a publish fails if the server ignores its time',
+    () => server,
+    async ({ gate }, publish) => {
+      gate.intercept = dropping('at');
+      await assert.rejects(publish('a', { at: inDays(1) }), { status: 501, isUncertain: true, message: /"at"/ });
+    },
+  );
+
+  onPublishers(
+    'a full group holds up no other',
+    () => server,
+    async ({ name, relay, get }, publish) => {
+      await relay.request('PUT', `/channels/${name}`, {});
+      await relay.request('PATCH', `/channels/${name}`, { queue: { groupSize: 2 } });
+      const full = Promise.allSettled([...'abcde'].map((data) => publish(data, { group: 'full' })));
+      await Promise.all(['x', 'y'].map((data) => publish(data, { group: data })));
+      await publish('z', { group: 'z' });
+      assert.deepEqual(await get().then(({ ready, blocked }) => [ready, blocked]), [4, 1]);
+      await relay.request('PATCH', `/channels/${name}`, { queue: { groupSize: -1 } });
+      // The backend retries, and `connect` rejects at once.
+      const codes = (await full).map(({ reason }) => reason?.code ?? 'added').join();
+      assert.match(codes, /^added,added(,added){3}$|^added,added(,group-full){3}$/);
+    },
+  );
+
+  for (const bytes of [10, 3000]) {
+    test(`the tasks of a full group are added once and in order, with ${bytes} bytes each`, async (t) => {
+      let losses = 2;
+      const lose = (request) =>
+        request.url.startsWith('/messages') && losses-- > 0 && request.deliver().then(request.cut);
+      const { name, relay, drain } = await openQueue(t, server, 0, lose);
+      await relay.request('PUT', `/channels/${name}`, { queue: { groupSize: 10 } });
+      const add = (group, index) => relay.publish(name, { index, padding: 'x'.repeat(bytes) }, { group });
+      const added = Array.from({ length: 20 }, (_, index) => add('full', index));
+      await add('other', 0);
+      added.push(add('full', 20));
+      await add('other', 1);
+      const seen = { full: [], other: [] };
+      const handler = (task) => seen[task.group].push(task.json().index);
+      await working(relay, name, handler, {}, () => Promise.all(added));
+      await drain(handler);
+      assert.deepEqual(seen, { full: [...added.keys()], other: [0, 1] });
+    });
+  }
+
+  test('a group that stays full fails only its own tasks', async (t) => {
+    const { name } = await openQueue(t, server, 0);
+    const relay = new Relay(server.url, server.apiToken, { retryFor: 0 });
+    await relay.request('PUT', `/channels/${name}`, { queue: { groupSize: 1 } });
+    const results = await Promise.allSettled(
+      [...'aaab'].map((group) => relay.publish(name, 'x'.repeat(9000), { group })),
+    );
+    assert.deepEqual(
+      results.map(({ reason }) => reason && [reason.status, reason.code, reason.isUncertain]),
+      [undefined, [429, 'group-full', false], [429, 'group-full', false], undefined],
+    );
+  });
+
+  test('cancelGroup leaves running tasks and other groups, and needs a group', async (t) => {
+    const { name, relay, get } = await openQueue(t, server, 0);
+    for (const group of ['a+b', 'a+b', 'a+b', 'c']) await relay.publish(name, 'task', { group });
+    await relay.request('POST', `/channels/${name}/leases`);
+    for (const group of [undefined, null, '']) await assert.rejects(relay.cancelGroup(name, group), { status: 400 });
+    assert.equal(await relay.cancelGroup(name, 'a+b'), 2);
+    assert.deepEqual(await get().then(({ ready, blocked, leased }) => [ready, blocked, leased]), [1, 0, 1]);
+  });
+
+  test('a pause can have a duration, which the server must confirm', async (t) => {
+    const { name, gate, relay, get } = await openQueue(t, server, 0);
+    await relay.pause(name, 600);
+    assertNear((await get()).pausedUntil, Date.now() + 600_000);
+    await relay.resume(name);
+    for (const seconds of [inDays(1), '30s', NaN]) await assert.rejects(relay.pause(name, seconds), TypeError);
+    await assert.rejects(relay.pause(name, 0), { status: 400 });
+    assert.equal((await get()).paused, false);
+    gate.intercept = dropping('for');
+    await assert.rejects(relay.pause(name, 600), { status: 501, isUncertain: true, message: /until you resume/ });
+  });
+
+  /** Runs a task whose handler throws `errors`, one in each run. Returns the task, whether its queue is paused, and the log. */
+  async function throwing(t, errors, intercept) {
+    const [{ name, relay, get }, stop] = [await openQueue(t, server, 0, intercept), new AbortController()];
+    const { cursor } = await relay.publish(name, 'task');
+    const handler = () => {
+      if (errors.length === 1) stop.abort();
+      throw errors.shift();
+    };
+    await relay.work(name, handler, { lease: 3600, stop: stop.signal });
+    return { ...(await get(`/tasks/${cursor}`)), paused: (await get()).paused, log: warnings(cursor).join('\n') };
+  }
+
+  test('a release and a nack take a time, and a release can pause the queue', async (t) => {
+    const at = inDays(40);
+    for (const [error, wanted] of [
+      [new Release({ at }), [0, false]],
+      [new Nack('busy', { at }), [1, false]],
+      [new Release({ at, pause: true }), [0, true]],
+      [new Release({ delay: String(40 * 86400), pause: true }), [0, true]],
+    ]) {
+      const { due, attempts, paused, log } = await throwing(t, [error]);
+      assertNear(due, at);
+      assert.deepEqual([attempts, paused, log], [...wanted, '']);
+    }
+    for (const options of [{ at: new Date(NaN) }, { at: '2027-03-01T09:00:00' }, { at, delay: 0 }]) {
+      assert.throws(() => new Release(options), TypeError);
+      assert.throws(() => new Nack('busy', options), TypeError);
+    }
+  });
+
+  test('a pause of no length is a plain release, and one without a time is a failure', async (t) => {
+    for (const options of [{ delay: '0' }, { at: new Date(0) }]) {
+      const { state, attempts, paused } = await throwing(t, [new Release({ ...options, pause: true })]);
+      assert.deepEqual([state, attempts, paused], ['ready', 0, false]);
+    }
+    const { attempts, paused, log } = await throwing(t, [new Release({ delay: null, pause: true })]);
+    assert.deepEqual([attempts, paused], [1, false]);
+    assert.match(log, /needs a delay or at/);
+  });
+
+  const refusing = (status, isRefused) => (request, body) =>
+    isRefused(body) && request.respond(status, { message: 'No.' });
+  for (const [title, intercept, days, logged] of [
+    ['a missing right', refusing(403, ({ pause }) => pause), 40, /not paused: No\.$/],
+    ['an upgrade', refusing(503, ({ pause, at }) => pause || at), 40, /refused "at".*not paused/s],
+    ['a lower limit', refusing(400, ({ at, delay }) => at || parseInt(delay) > 30 * 86400_000), 30, /only 30 days/],
+    ['an ignored pause', dropping('pause'), 40, /not paused\. That needs/],
+  ]) {
+    test(`after ${title}, a released task still waits`, async (t) => {
+      const { due, attempts, paused, log } = await throwing(
+        t,
+        [new Release({ at: inDays(40), pause: true })],
+        intercept,
+      );
+      assertNear(due, inDays(days));
+      assert.deepEqual([attempts, paused], [0, false]);
+      assert.match(log, logged);
+    });
+  }
+
+  test('a release keeps its pause through an outage', async (t) => {
+    let failures = 2;
+    const outage = refusing(503, ({ route }) => route === 'release' && failures-- > 0);
+    const { paused, log } = await throwing(t, [new Release({ delay: 600, pause: true })], outage);
+    assert.deepEqual([paused, log], [true, '']);
+  });
+
+  test('after a server has ignored a time, the worker sends delays', async (t) => {
+    const at = inDays(1);
+    const { due, log } = await throwing(t, [new Release({ at }), new Release({ at })], dropping('at'));
+    assertNear(due, at);
+    assert.match(log, /may run early/);
+  });
+
+  test('a time beyond the limit is clamped, like a delay', async (t) => {
+    assertNear((await throwing(t, [new Release({ at: inDays(500) })])).due, inDays(366));
+  });
+
+  test('a schedule is created, replaced and deleted', async () => {
+    const [{ relay }, queue] = [server, unique('jobs')];
+    const definition = { queue, cron: '0 3 29 2 *', timezone: 'Europe/Berlin', data: { tenant: 7 } };
+    const { next, ...created } = await relay.schedule('digest', definition);
+    assert.deepEqual(created, { ...definition, name: 'digest', last: null, lastState: null, source: 'api' });
+    assert.equal((await relay.schedule('digest', { queue, cron: definition.cron })).next, next + 3600_000);
+    await assert.rejects(relay.schedule('digest', { ...definition, tz: 'UTC' }), { status: 400 });
+    await assert.rejects(relay.unschedule('../channels/a'), { code: 'bad-name' });
+    assert.deepEqual([await relay.unschedule('digest'), await relay.unschedule('digest')], [true, false]);
+  });
 });
