@@ -414,7 +414,7 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     await relay.publish(queue, 'task');
     const { page } = await openConsole(t, `channel?id=${queue}`);
     t.after(() => relay.deleteChannel(queue));
-    await page.route(/[?&](at|for)=/, async (route) => route.fulfill({ response: await route.fetch({ url: route.request().url().split('?')[0] }) }));
+    await page.route(/[?&]at=|\/pause$/, async (route) => route.fulfill({ response: await route.fetch({ url: route.request().url().split('?')[0], postData: '{}' }) }));
     const dialog = page.getByRole('dialog');
     for (const [button, fields] of [['Add a task', { Data: 'early', 'Due at': '2030-01-01T00:00' }], ['Pause', { Duration: '1h' }]]) {
       await page.getByRole('button', { name: button }).click();

@@ -30,12 +30,12 @@ export function pauseButton(onChange) {
           action: label,
           isHarmless: true,
           async run() {
-            const query = { token: channelTokens.get(name), for: length.value.trim() };
+            const [query, body] = [{ token: channelTokens.get(name) }, length.value.trim() ? { for: length.value.trim() } : undefined];
             // Pausing by name would create the queue again after it is deleted.
             /** @type {{ data?: { for?: number } | null }} */
-            const { data } = await request(path('channels', channel.id, route), { method: 'POST', query });
+            const { data } = await request(path('channels', channel.id, route), { method: 'POST', query, body });
             onChange();
-            if (query.for && !data?.for) throw new ApiError(501, 'This node has ignored the duration, so the queue is paused until you resume it.');
+            if (body && !data?.for) throw new ApiError(501, 'This node has ignored the duration, so the queue is paused until you resume it.');
             return withId(`${result} `, name, data?.for ? ` for ${duration(data.for)}.` : '.');
           },
         });
