@@ -101,6 +101,12 @@ const BACKEND = {
   task: [[(relay, text) => relay.task(text, 'a-1'), (relay, text) => relay.task('a:b', text)]],
   result: [[(relay, text) => relay.result(text, 'a-1'), (relay, text) => relay.result('a:b', text)]],
   cancel: [[(relay, text) => relay.cancel(text, 'a-1'), (relay, text) => relay.cancel('a:b', text)]],
+  cancelGroup: [[(relay, text) => relay.cancelGroup(text, 'a'), (relay, text) => relay.cancelGroup('a:b', text)]],
+  schedule: [
+    [(relay, text) => relay.schedule(text, { queue: 'a:b', cron: '* * * * *' })],
+    [(relay, text) => relay.schedule('a', { queue: text, cron: text, timezone: text, data: text })],
+  ],
+  unschedule: [[(relay, text) => relay.unschedule(text)]],
   deleteChannel: [[(relay, text) => relay.deleteChannel(text)]],
   // It takes a whole path, and has a test of its own.
   request: [],
