@@ -15,7 +15,11 @@ from test_docs import examples
 
 SCHEMA, TRANSACTION = examples("outbox.md", "sql")
 [FORWARDER] = examples("outbox.md", "python")
-NAMESPACES = {"jobs": {"pattern": "work-queue"}, "small": {"pattern": "work-queue", "queue": {"bytes": "4KiB"}}}
+NAMESPACES = {
+    "jobs": {"pattern": "work-queue"},
+    "small": {"pattern": "work-queue", "queue": {"bytes": "4KiB"}},
+    "tenants": {"pattern": "work-queue", "queue": {"groupSize": 1}},
+}
 INSERT = "INSERT INTO outbox (channel, data) VALUES (%s, %s)"
 
 
@@ -120,6 +124,18 @@ def test_a_refused_row_blocks_only_its_channel(stack: ExitStack, outbox: Outbox)
     outbox.query("DELETE FROM outbox WHERE jsonb_typeof(data) = 'string'")
     outbox.wait_until_empty()
     assert outbox.tasks("small:1") == [1, 3]
+
+
+def test_a_full_group_blocks_only_itself_and_keeps_its_order(stack: ExitStack, outbox: Outbox) -> None:
+    for number, group in enumerate(["a", "a", "a", "a", "b", "b", None, "c"]):
+        outbox.query("INSERT INTO outbox (channel, data, task_group) VALUES ('tenants:1', %s, %s)", str(number), group)
+    # The rows of the full group fill a whole batch.
+    outbox.start_forwarder(stack, code=FORWARDER.replace("LIMIT 1000", "LIMIT 3")).logged("The group 'b' of 'tenants:1' is full")
+    outbox.wait_for("SELECT data FROM outbox ORDER BY number", [1, 2, 3, 5])
+    assert outbox.tasks("tenants:1") == [0, 4, 6, 7]
+    outbox.node.call("PATCH", "/channels/tenants:1", json={"queue": {"groupSize": 10}})
+    outbox.wait_until_empty()
+    assert [json.loads(task["data"]) for task in outbox.node.call("GET", "/channels/tenants:1/tasks?state=blocked&group=a")] == [1, 2, 3]
 
 
 def test_long_numbers_are_not_rounded(stack: ExitStack, outbox: Outbox) -> None:
