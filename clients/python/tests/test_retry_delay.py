@@ -14,7 +14,7 @@ from wrs_client import Nack, Release, Task
 from wrs_client.testing import Server
 
 SHARED = json.loads((PACKAGE.parent / "retry-delays.json").read_text(encoding="utf-8"))["cases"]
-OWN = [(timedelta(minutes=2), 120), (timedelta(days=-1), 0), (Decimal(120), 120), (10**400, 30 * 86400)]
+OWN = [(timedelta(minutes=2), 120), (timedelta(days=-1), 0), (Decimal(120), 120), (10**400, 366 * 86400)]
 BACKOFF_SECONDS = 900
 
 

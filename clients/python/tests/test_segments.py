@@ -25,14 +25,23 @@ _random = random.Random(1)
 TEXTS = [*NOT_SEGMENTS, *NAMES, *("".join(_random.choices(PIECES, k=_random.randint(1, 5))) for _ in range(60))]
 
 # A parameter that is in none of these lists fails the test, and so does a new method that has one.
-SEGMENTS = {"channel", "queue", "cursor", "feed", "create_feed.name", "follow_feed.name"}
+SEGMENTS = {
+    "channel",
+    "queue",
+    "cursor",
+    "feed",
+    "create_feed.name",
+    "follow_feed.name",
+    "schedule.name",
+    "unschedule.name",
+}
 DATA = {
     *("data", "name", "user", "key", "group", "traceparent", "tracestate", "since", "error", "channels", "events"),
-    "recheck.channel",
+    *("recheck.channel", "schedule.queue", "cron", "timezone"),
 }
 NOT_TEXT = {
     *("self", "settings", "delay", "replace", "timeout", "task", "interval", "last_attempt", "handler", "concurrency"),
-    *("lease", "stop", "time_limit", "stop_timeout", "results", "processes", "max_tasks_per_process"),
+    *("lease", "stop", "time_limit", "stop_timeout", "results", "processes", "max_tasks_per_process", "at", "seconds"),
 }
 # `request` takes a whole path, and has a test of its own.
 METHODS = [name for name in dir(AsyncRelay) if not name.startswith("_") and name != "request"]

@@ -2,6 +2,7 @@
 
 import functools
 from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
+from datetime import datetime
 from typing import Any, Concatenate, ParamSpec, TypeVar, overload
 
 from ._client import Client
@@ -128,6 +129,7 @@ class Relay:
         user: str | None = ...,
         key: str | None = ...,
         delay: float | None = ...,
+        at: datetime | str | None = ...,
         group: str | int | None = ...,
         replace: bool = ...,
         traceparent: str | None = ...,
@@ -144,6 +146,7 @@ class Relay:
         user: str | None = ...,
         key: str | None = ...,
         delay: float | None = ...,
+        at: datetime | str | None = ...,
         group: str | int | None = ...,
         replace: bool = ...,
         traceparent: str | None = ...,
@@ -162,8 +165,11 @@ class Relay:
     task = _blocking(Client.task)
     result = _blocking(Client.result)
     cancel = _blocking(Client.cancel)
+    cancel_group = _blocking(Client.cancel_group)
     pause = _blocking(Client.pause)
     resume = _blocking(Client.resume)
+    schedule = _blocking(Client.schedule)
+    unschedule = _blocking(Client.unschedule)
     delete_channel = _blocking(Client.delete_channel)
     request = _blocking(Client.request)
 

@@ -1,13 +1,14 @@
 """The calls that both clients have. They consist only of requests."""
 
 from collections.abc import Sequence
+from datetime import datetime
 from typing import Any, overload
 from urllib.parse import urlencode
 
 from ._errors import RelayError
 from ._events import History, Occupancy, TaskInfo, parse_event
 from ._follow import load_occupancy
-from ._http import Http, channel_path, present
+from ._http import Http, channel_path, confirms, duration, present, schedule_path
 from ._publish import Receipt, encode, publish_many, publish_one
 from ._responses import ForeignResponse
 from ._segments import check_path, check_segment
@@ -34,6 +35,7 @@ class Client:
         user: str | None = ...,
         key: str | None = ...,
         delay: float | None = ...,
+        at: datetime | str | None = ...,
         group: str | int | None = ...,
         replace: bool = ...,
         traceparent: str | None = ...,
@@ -50,6 +52,7 @@ class Client:
         user: str | None = ...,
         key: str | None = ...,
         delay: float | None = ...,
+        at: datetime | str | None = ...,
         group: str | int | None = ...,
         replace: bool = ...,
         traceparent: str | None = ...,
@@ -65,6 +68,7 @@ class Client:
         user: str | None = None,
         key: str | None = None,
         delay: float | None = None,
+        at: datetime | str | None = None,
         group: str | int | None = None,
         replace: bool = False,
         traceparent: str | None = None,
@@ -76,12 +80,16 @@ class Client:
         Concurrent calls are stored in any order: use `stream` for ordered output that does not wait. For a list of channels, this
         returns a list of receipts, or raises a `RelayError` whose `failed` has the channels that remain.
 
+        A task waits for `delay` seconds, or until `at`, for up to 366 days. `at` is a `datetime` with a time zone, or an RFC 3339 time with
+        an offset. If the server accepts the message and ignores `at`, the error has the status 501.
+
         With `replace`, the task takes the place of the last one of its `group`, if that was also added with `replace`, has the same `name`
         and `user`, and has never been leased. If the channel publishes the message and ignores `replace`, the error has the status 501.
+        With `at`, it also replaces a task that waits after a release or a failure, and the new time wins. With `delay`, the earlier time does.
 
         `traceparent` and `tracestate` reach the worker of a task. They replace the trace context that `instrument` adds.
         """
-        message = encode(data, name, user, key, delay, group, replace)
+        message = encode(data, name, user, key, delay, at, group, replace)
         # The server refuses the names of a list one by one, so that a bad name does not keep the message from the others.
         destination = check_segment(channel) if isinstance(channel, str) else list(channel)
         with tracer().send(destination, name) as span:
@@ -171,13 +179,46 @@ class Client:
             return False
         return True
 
-    async def pause(self, queue: str) -> None:
-        """Starts no further task of a queue until `resume`. Running tasks continue, and tasks can still be added."""
-        await self._http.request("POST", channel_path(queue, "pause"))
+    async def cancel_group(self, queue: str, group: str | int) -> int:
+        """Deletes the waiting tasks of a group, and returns their number. Running tasks and dead letters stay."""
+        path, count = channel_path(queue, "tasks", "all", "cancel"), 0
+        # Cancelling any other task activates a blocked one, which a worker could then lease.
+        for state in ("blocked", "delayed", "ready"):
+            query = urlencode({"state": state, "group": group})
+            count += (await self._http.request("POST", f"{path}?{query}", needs="data"))["data"]["count"]
+        return count
+
+    async def pause(self, queue: str, seconds: float | None = None) -> None:
+        """Starts no further task of a queue until `resume`, or for `seconds`. Running tasks continue, and tasks can still be added.
+
+        This never shortens another pause. If the server pauses the queue and ignores `seconds`, the error has the status 501.
+        """
+        body = None if seconds is None else {"for": duration(seconds)}
+        response = await self._http.request("POST", channel_path(queue, "pause"), body)
+        if body and not confirms(response, "for"):
+            text = f"{queue} is paused until you resume it, because the server has ignored the duration. That needs wrs 0.11."
+            raise RelayError(text, 501, is_uncertain=True)
 
     async def resume(self, queue: str) -> None:
         """Ends the pause of a queue, if it has one."""
         await self._http.request("POST", channel_path(queue, "resume"))
+
+    async def schedule(
+        self, name: str, queue: str, cron: str, timezone: str | None = None, data: Any = None
+    ) -> dict[str, Any]:
+        """Creates or replaces a schedule, and returns it. Repeating the call changes nothing. The default `timezone` is UTC."""
+        body = present({"queue": queue, "cron": cron, "timezone": timezone, "data": data})
+        return dict((await self._http.request("PUT", schedule_path(name), body, needs="data"))["data"])
+
+    async def unschedule(self, name: str) -> bool:
+        """Deletes a schedule. The tasks that it has added stay. Returns false if it was already gone."""
+        try:
+            await self._http.request("DELETE", schedule_path(name))
+        except RelayError as error:
+            if error.code != "no-schedule":
+                raise
+            return False
+        return True
 
     async def delete_channel(self, channel: str) -> bool:
         """Deletes a channel with its history, on all relays if it is shared. Returns false if it was already gone."""

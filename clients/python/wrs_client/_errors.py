@@ -1,13 +1,14 @@
 """The exceptions of the package, and those with which a handler ends an attempt."""
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Literal
 
+from ._due import due_time
 from ._events import TaskInfo
 
 NoResultReason = Literal["dead", "cancelled", "replaced", "missing", "omitted"]
 RetryDelay = float | timedelta | str | None
-"""Seconds, a `timedelta`, or the text of a `Retry-After` header. It is clamped to 0 to 30 days. Anything else fails the attempt."""
+"""Seconds, a `timedelta`, or the text of a `Retry-After` header. It is clamped to 0 to 366 days. Anything else fails the attempt."""
 StreamClosedReason = Literal["stopped", "done", "failed", "unknown", "expired"]
 
 
@@ -64,17 +65,33 @@ class NoResult(Exception):
 
 
 class Nack(Exception):
-    """Raise it in a handler to fail the attempt. `delay` replaces the backoff, and `dead` makes the task a dead letter."""
+    """Raise it in a handler to fail the attempt. `delay` or `at` replaces the backoff, and `dead` makes the task a dead letter."""
 
-    def __init__(self, error: str = "", *, delay: RetryDelay = None, dead: bool = False) -> None:
+    # A subclass need not call `__init__`.
+    at: datetime | str | None = None
+
+    def __init__(
+        self, error: str = "", *, delay: RetryDelay = None, at: datetime | str | None = None, dead: bool = False
+    ) -> None:
         super().__init__(error)
         self.delay = delay
+        self.at = due_time(at, delay)
         self.dead = dead
 
 
 class Release(Exception):
-    """Raise it in a handler to give the task back without using an attempt."""
+    """Raise it in a handler to give the task back without using an attempt. It runs again after `delay`, or at the time `at`.
 
-    def __init__(self, *, delay: RetryDelay = None) -> None:
+    `pause` also pauses the whole queue until then. It needs the right to manage the queue, and fails the attempt without `delay` or `at`.
+    If the server refuses the pause, the worker logs that, and only this task waits.
+    """
+
+    # A subclass need not call `__init__`.
+    at: datetime | str | None = None
+    pause = False
+
+    def __init__(self, delay: RetryDelay = None, *, at: datetime | str | None = None, pause: bool = False) -> None:
         super().__init__()
         self.delay = delay
+        self.at = due_time(at, delay)
+        self.pause = pause

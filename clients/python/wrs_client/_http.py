@@ -55,12 +55,21 @@ def channel_path(channel: str, *segments: str) -> str:
     return "/channels/" + "/".join(quote(check_segment(segment), safe=":") for segment in (channel, *segments))
 
 
+def schedule_path(name: str) -> str:
+    return "/schedules/" + quote(check_segment(name), safe=":")
+
+
 def duration(seconds: float | None) -> str | None:
     return None if seconds is None else f"{round(seconds * 1000)}ms"
 
 
 def present(fields: dict[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in fields.items() if value is not None}
+
+
+def confirms(response: dict[str, Any], option: str) -> bool:
+    """Whether the server has applied an option. Before 0.11, it ignores `at`, `for` and `pause`, and reports success."""
+    return option in (response.get("data") or ())
 
 
 def to_json(value: Any) -> str:

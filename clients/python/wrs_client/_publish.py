@@ -3,9 +3,11 @@
 import base64
 from collections.abc import Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any
 
 from ._delivery import Delivery, retry_pending, send_attempt
+from ._due import due_time
 from ._errors import RelayError
 from ._http import Http, duration, log, present, to_json
 
@@ -26,6 +28,7 @@ def encode(
     user: str | None,
     key: str | None,
     delay: float | None,
+    at: datetime | str | None,
     group: str | int | None,
     replace: bool,
 ) -> dict[str, Any]:
@@ -36,6 +39,7 @@ def encode(
             "user": user,
             "key": key or None,
             "delay": duration(delay),
+            "at": due_time(at, delay),
             "group": None if group is None else str(group),
         }
     )
@@ -132,6 +136,10 @@ async def _send(http: Http, channels: dict[str, Delivery], message: dict[str, An
             is_first = result is next(each for each in response["data"] if each["status"] >= 300)
             text = response["message"] if is_first else f"{channel} has refused the message with {result['status']}."
             results.append(RelayError(text, result["status"], result.get("code"), result.get("retryAfter", 0)))
+            continue
+        if "at" in message and "at" not in result:
+            text = f"{channel} has accepted the message, but has ignored `at`. That needs a work queue and wrs 0.11."
+            results.append(RelayError(text, 501, is_uncertain=True))
             continue
         has_ignored_group = "group" in message and result.get("group") != message["group"]
         if "replace" in message and has_ignored_group:

@@ -11,7 +11,7 @@ from email.utils import parsedate_to_datetime
 from ._errors import Release
 
 # The server's limit.
-SECONDS_MAX = 30 * 86400
+SECONDS_MAX = 366 * 86400
 # The standard library alone would accept more than the npm package does.
 HTTP_DATE = re.compile(r"[A-Z][a-z]{2,8},? .+ \d\d:\d\d:\d\d (GMT|UTC|[+-]?\d{4})", re.ASCII)
 
@@ -28,8 +28,11 @@ def retry_delay(delay: object) -> float | None:
 
 
 def is_release(error: object) -> bool:
-    """A `Release` with an unusable delay is a failure, or its task would run without pause or end."""
-    return isinstance(error, Release) and not math.isnan(retry_delay(getattr(error, "delay", None)) or 0)
+    """A `Release` with an unusable delay, or with `pause` and no time, is a failure. Otherwise its task would run again at once, without end."""
+    if not isinstance(error, Release):
+        return False
+    seconds = retry_delay(getattr(error, "delay", None))
+    return (error.at is not None or not error.pause) if seconds is None else not math.isnan(seconds)
 
 
 def _seconds(delay: object) -> float:

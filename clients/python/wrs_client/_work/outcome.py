@@ -6,10 +6,11 @@ import reprlib
 from typing import Literal, NamedTuple
 
 from .._cancellation import Cancellation
+from .._due import due_time, seconds_until
 from .._errors import Nack, Release
 from .._events import Task
 from .._http import duration, log
-from .._retry_delay import is_release, retry_delay
+from .._retry_delay import SECONDS_MAX, is_release, retry_delay
 from .._tracing import Span
 from . import frameworks
 from .caller_session import UnsavedChanges
@@ -26,6 +27,8 @@ class Outcome(NamedTuple):
     stack: str | None = None
     delay: str | None = None
     dead: bool = False
+    at: str | None = None
+    pause: bool = False
     result: bytes | None = None
     """The result of an ack as JSON. It is encoded at once, because the application can still change the value."""
     is_result_omitted: bool = False
@@ -88,9 +91,19 @@ def _record_failure(task: Task, cancellation: Cancellation, error: BaseException
     if not isinstance(error, Nack | Release):
         return Outcome("nack", error_text(error), stack_text(error))
     seconds, fault = retry_delay(error.delay), ""
+    at = due_time(error.at, error.delay)
+    if at and seconds_until(at) > SECONDS_MAX:
+        at, seconds = None, SECONDS_MAX
     if seconds is not None and math.isnan(seconds):
         seconds, fault = None, f"The delay {reprlib.repr(error.delay)} is neither seconds nor an HTTP date."
+    elif isinstance(error, Release) and not is_release(error):
+        fault = "A Release with pause needs a delay or at."
+    if fault:
         log.error("Task %s failed in attempt %d. %s", task_label(task), task.attempt, fault)
     if isinstance(error, Nack):
-        return Outcome("nack", error_text(error), stack_text(error), duration(seconds), bool(error.dead))
-    return Outcome("nack", fault, stack_text(error)) if fault else Outcome("release", delay=duration(seconds))
+        return Outcome("nack", error_text(error), stack_text(error), duration(seconds), bool(error.dead), at)
+    if fault:
+        return Outcome("nack", fault, stack_text(error))
+    # The server refuses a pause of no length, as from `Retry-After: 0`.
+    delay = duration(seconds)
+    return Outcome("release", delay=delay, at=at, pause=bool(error.pause) and delay != duration(0))
