@@ -157,9 +157,9 @@ def test_an_asynchronous_task():
 def test_a_deferred_task_waits(server, use_tz):
     with override_settings(USE_TZ=use_tz):
         now = timezone.now().replace(microsecond=0)
-        late, overdue = (describe.using(run_after=now + timedelta(days=days)).enqueue() for days in (29, -1))
+        late, overdue = (describe.using(run_after=now + timedelta(days=days)).enqueue() for days in (365, -1))
         due = late.task.run_after.timestamp()
-        assert server.relay.task("jobs:default", cursor(late)).due / 1000 == pytest.approx(due, abs=600)
+        assert server.relay.task("jobs:default", cursor(late)).due / 1000 == due
         assert (run_tasks(), refreshed(overdue).status, describe.get_result(late.id)) == (1, "SUCCESSFUL", late)
         assert run_tasks(deferred=True) == 1
         assert refreshed(late).return_value.items() >= {"id": late.id, "attempt": 1, "due": due}.items()
@@ -169,9 +169,9 @@ def test_a_deferred_task_waits(server, use_tz):
     ("enqueue", "error", "text"),
     [
         (
-            lambda: echo.using(run_after=timezone.now() + timedelta(days=30, hours=1)).enqueue(),
+            lambda: echo.using(run_after=timezone.now() + timedelta(days=366, hours=1)).enqueue(),
             InvalidTask,
-            "at most 30 days",
+            "at most 366 days",
         ),
         (lambda: echo.using(priority=1).enqueue(), InvalidTask, "priority"),
         (lambda: site_tasks.task(site_tasks.undecorated).enqueue(), InvalidTask, "not decorated"),
@@ -211,6 +211,13 @@ def test_a_hopeless_task_is_not_retried(enqueue, text, signalled):
     assert (signalled[-1], refreshed(result).status) == (("finished", "FAILED", 1), "FAILED")
     assert text in result.errors[0].traceback
     assert (result.worker_ids, bool(result.started_at)) == (["run_tasks"], True)
+
+
+@pytest.mark.parametrize("kind", ["pause", "at"])
+def test_a_release_with_a_time_or_a_pause_waits_only_for_the_next_deferred_run(server, caplog, kind):
+    fail.enqueue(kind)
+    echo.enqueue()
+    assert (run_tasks(), run_tasks(), run_tasks(deferred=True), caplog.messages) == (2, 0, 1, [])
 
 
 def test_a_released_task_uses_no_attempt():

@@ -5,7 +5,7 @@ from django.core import signing
 from django.test import override_settings
 from site_tasks import echo
 from support import tasks
-from wrs_client import Nack
+from wrs_client import Nack, Relay, RelayError
 from wrs_client.django.testing import run_tasks
 
 RUN = {"due": 1798768800000}
@@ -39,6 +39,21 @@ def test_any_other_message_is_a_dead_letter_and_imports_nothing(
     with pytest.raises(Nack, match=reason):
         run_tasks()
     assert (tasks(server, f"jobs:{queue}"), imported, reason in caplog.text) == ([("dead", 1)], [], True)
+
+
+def test_a_stored_schedule_starts_its_task_only_in_its_queue_and_reserves_its_name(server):
+    server.relay.schedule("nightly", "jobs:default", "@yearly")
+    options = {"name": "nightly", "group": "schedule:nightly"}
+    cursor = server.relay.publish("jobs:default", RUN, **options).cursor
+    assert (run_tasks(), server.relay.result("jobs:default", cursor, 0)["due"]) == (1, RUN["due"] / 1000)
+    server.relay.publish("jobs:ocr", RUN, **options)
+    with pytest.raises(Nack, match="wrs has no schedule"):
+        run_tasks()
+    # The worker trusts the run only because no other sender can add it.
+    token = server.relay.request("POST", "/channels/jobs:default/tokens", {"may": ["send"]})["token"]
+    with Relay(server.url, token) as sender, pytest.raises(RelayError) as refused:
+        sender.publish("jobs:default", RUN, **options)
+    assert refused.value.status == 403
 
 
 def test_an_earlier_key_is_accepted_only_as_a_fallback(server):

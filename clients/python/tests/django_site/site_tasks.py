@@ -43,6 +43,8 @@ def fail(kind):
         "own": Refused("no\nValueError: a line"),
         "dead": Nack("hopeless", dead=True),
         "release": Release(),
+        "pause": Release(30, pause=True),
+        "at": Release(at="2020-01-01T00:00:00Z"),
     }[kind]
 
 

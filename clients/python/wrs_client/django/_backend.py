@@ -7,6 +7,7 @@ import functools
 import math
 import time
 from collections.abc import Iterable, Mapping
+from datetime import datetime, timezone
 from typing import Any
 
 from django.core import checks
@@ -18,6 +19,7 @@ from .._errors import RelayError
 from .._events import TaskInfo
 from .._http import node_urls
 from .._responses import ForeignResponse
+from .._retry_delay import SECONDS_MAX
 from . import _transactions
 from ._api import (
     BaseTaskBackend,
@@ -45,8 +47,6 @@ from ._result import (
     to_datetime,
 )
 
-# The server's limit for a delay.
-DEFER_DAYS_MAX = 30
 NONCE_LENGTH = 16
 RELAYS_MAX = 16
 RETRY_SECONDS = 30
@@ -120,14 +120,14 @@ class Backend(BaseTaskBackend):
             run_after=run_after,
             nonce=get_random_string(NONCE_LENGTH),
         )
-        relay, channel, delay = self._caller_relay, CHANNEL_PREFIX + task.queue_name, _delay(task)
+        relay, channel, at = self._caller_relay, CHANNEL_PREFIX + task.queue_name, _due(task)
         if transactions := _transactions.open_transactions():
             _transactions.check_token(relay, channel)
-        # wrs can end a delay but not shorten it, so a deferred task keeps its own.
-        is_held = delay is None and any(map(_transactions.will_commit, transactions))
+        # A commit can only make a task ready, so a deferred task waits for its own time instead.
+        is_held = at is None and any(map(_transactions.will_commit, transactions))
         hold = _transactions.HOLD_SECONDS if is_held else None
         held_until = hold and time.monotonic() + hold
-        cursor = relay.publish(channel, invocation.sign(), name=invocation.name, delay=hold or delay).cursor
+        cursor = relay.publish(channel, invocation.sign(), name=invocation.name, delay=hold, at=at).cursor
         result = new_result(task, self.alias, invocation, cursor)
         if transactions and cursor:
             pending = _transactions.PendingTask(relay, channel, cursor, held_until)
@@ -194,10 +194,10 @@ def _check_runnable(task: "Task[..., Any]") -> None:
         raise InvalidTask(f"A worker cannot import the task: {error}") from error
 
 
-def _delay(task: "Task[..., Any]") -> float | None:
-    if task.run_after is None:
+def _due(task: "Task[..., Any]") -> datetime | None:
+    if task.run_after is None or (seconds := task.run_after.timestamp() - time.time()) <= 0:
         return None
-    seconds = math.ceil((task.run_after.timestamp() - time.time()) * 1000) / 1000
-    if seconds > DEFER_DAYS_MAX * 86400:
-        raise InvalidTask(f"run_after can be at most {DEFER_DAYS_MAX} days in the future.")
-    return seconds if seconds > 0 else None
+    if seconds > SECONDS_MAX:
+        raise InvalidTask(f"run_after can be at most {SECONDS_MAX // 86400} days in the future.")
+    # Without USE_TZ, it is a naive local time.
+    return task.run_after.astimezone(timezone.utc)

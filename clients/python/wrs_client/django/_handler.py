@@ -18,7 +18,7 @@ from .._cancellation import Cancellation
 from .._errors import Nack, RelayError
 from .._events import Task as WrsTask
 from .._fate import fate_of_task
-from .._http import log
+from .._http import log, schedule_path
 from .._io_blocking import run
 from .._retry_delay import is_release
 from .._work.failure import error_text
@@ -101,8 +101,14 @@ def _start_in_child(alias: str, queue: str, runs_checks: bool) -> Handler:
 
 def _check_name_is_reserved(backend: Backend, attempt: WrsTask) -> None:
     """wrs reserves the name for managers only in the schedule's own queue. Anywhere else, every sender could start the task."""
-    schedules = run(backend.relay._http.request("GET", "/schedules", needs="data", in_loop=True))["data"]
-    if not any((schedule["name"], schedule["queue"]) == (attempt.name, attempt.queue) for schedule in schedules):
+    path = schedule_path(str(attempt.name))
+    try:
+        queue = run(backend.relay._http.request("GET", path, needs="data", in_loop=True))["data"]["queue"]
+    except RelayError as error:
+        if error.code != "no-schedule":
+            raise
+        queue = None
+    if queue != attempt.queue:
         raise UntrustedMessage(f"wrs has no schedule {attempt.name} for this queue.")
 
 

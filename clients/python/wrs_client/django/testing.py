@@ -15,7 +15,7 @@ from django.test.utils import TestContextDecorator
 
 from .._cancellation import Cancellation
 from .._events import Task, parse_task
-from .._http import channel_path
+from .._http import channel_path, duration
 from .._retry_delay import is_release
 from .._work.requests import Requests
 from .._work.threads import call_handler
@@ -34,8 +34,8 @@ ATTEMPTS_MAX = 1000
 LEASE = "12h"
 # How long a ready task may be held back, for example by its queue's `rate`.
 WAIT = "10s"
-# It replaces the backoff, so that the speed of a test does not decide whether a retry runs.
-RETRY_DELAY = "1d"
+# It replaces the backoff, or the task's own time and pause, so that the speed of a test does not decide whether a retry runs.
+RETRY_DELAY = duration(86400)
 WORKER = "run_tasks"
 
 _server_urls: list[str] = []
@@ -153,7 +153,7 @@ def _run_next(backend: Backend, channel: str) -> None:
 
     outcome = contextvars.copy_context().run(call_handler, handle, task, cancellation, stores_result=True)
     if outcome.kind != "ack" and not outcome.dead:
-        outcome = outcome._replace(delay=RETRY_DELAY)
+        outcome = outcome._replace(delay=RETRY_DELAY, at=None, pause=False)
     Requests(backend.relay._http, channel, WORKER).settle(leased[0]["lease"], task.cursor, outcome, time.monotonic())
     if raised and not is_release(raised[0]):
         raise raised[0]
