@@ -96,6 +96,7 @@ pub static SECTIONS: &[Section] = &[
             page!("guide-stream", starts_server: true),
             page!("guide-job", starts_server: true),
             page!("guide-tasks", starts_server: true),
+            page!("guide-tenants", starts_server: true),
             page!("guide-notify", starts_server: true),
             page!("guide-live", starts_server: true),
             page!("backend", starts_server: true),
