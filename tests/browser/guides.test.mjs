@@ -261,18 +261,17 @@ import auction`);
   test('let users add tasks: a timer is due at the deadline, and never blocks its lot', async (t) => {
     await relay.request('DELETE', '/reset');
     const queue = 'jobs:auction';
-    // This check is left over from a lot that the database no longer has.
-    await relay.publish(queue, {}, { name: 'check', group: 'house' });
-    await relay.publish(queue, { seconds: 40 * 86_400 }, { name: 'start', group: 'house' });
-    const { cursor } = await relay.publish(queue, { seconds: 600 }, { name: 'start', group: 'clock' });
-    const start = await relay.task(queue, cursor);
-    await soon(() => Date.now() > start.time + 1000, true);
+    // This task is left over from a lot that the database no longer has.
+    await relay.publish(queue, { lot: 'house', ends: 1 }, { name: 'end', group: 'house' });
+    const add = async (data, options) => relay.task(queue, (await relay.publish(queue, data, options)).cursor);
+    const house = await add({ seconds: 40 * 86_400 }, { name: 'start', group: 'house' });
+    await add({ seconds: 9 }, { name: 'start', group: 'clock' });
+    const bid = await add({ amount: 1 }, { name: 'bid', group: 'clock', user: 'ada' });
     startAuctioneer(t);
-    const timers = async () => (await relay.request('GET', `/channels/${queue}/tasks?state=delayed`)).data;
-    await soon(async () => (await timers()).map(({ name }) => name), ['timer', 'timer']);
-    const { time, due } = (await timers()).find(({ data }) => JSON.stringify(data).includes('clock'));
-    const [late, waited] = [due - (start.time + 600_000), time - start.time];
-    assert.ok(Math.abs(late) < waited / 2, `${late} ms late after a wait of ${waited} ms`);
+    // The bid has moved its lot's timer, and has not added a second one.
+    const timers = async () => (await relay.request('GET', `/channels/${queue}/tasks?state=delayed`)).data.map(({ group, due }) => [group, due]).sort();
+    await soon(timers, [['timer:clock', bid.time + 10_000], ['timer:house', house.time + 40 * 86_400_000]]);
+    assert.equal((await relay.request('GET', `/channels/${queue}`)).data.blocked, 0);
   });
 
   test('let users add tasks: with their own token, but not take any', async () => {

@@ -1,23 +1,28 @@
 """Runs the manual's samples for work queues on the configuration of `wrs init`. Only the port and cursors are replaced."""
 
+import asyncio
 import json
 import os
 import pathlib
 import subprocess
 import sys
+import threading
+import time
 import tomllib
 from collections.abc import Iterator
 from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 import pytest
-from processes import PATIENCE, ROOT, Process, reserve_port
+from processes import PATIENCE, ROOT, Process, eventually, reserve_port
 from test_docs import examples
-from wrs_client import Relay
+from wrs_client import Relay, RelayError
 
 
 class Project:
-    """A reader's folder and server, with the manual's limits and schedule."""
+    """A reader's folder and server, with the manual's limits, schedule and help desk."""
 
     def __init__(self, stack: ExitStack, binary: str, folder: pathlib.Path) -> None:
         self.folder, self.port = folder, reserve_port(stack)
@@ -26,7 +31,8 @@ class Project:
         self.token = (folder / "secrets/api-token").read_text().strip()
         config = folder / "wrs.toml"
         [limits], [schedule] = examples("queue-operations.md", "toml"), examples("schedules.md", "toml")
-        config.write_text(config.read_text().partition("[namespaces.jobs]")[0] + limits + schedule)
+        [desk] = examples("guide-tenants.md", "toml")
+        config.write_text(config.read_text().partition("[namespaces.jobs]")[0] + limits + desk + schedule)
         Process(stack, [binary, "--config", str(config), "--port-api", self.port, "--port-node", "0", "--shards", "1"]).logged("listening on")
         self.relay = stack.enter_context(Relay(f"http://127.0.0.1:{self.port}", self.token))
         self.relay.request("GET", "/readyz")
@@ -111,10 +117,135 @@ def test_a_debounced_task_is_replaced(project: Project) -> None:
 
 
 def test_a_schedule_is_checked_listed_and_tried(project: Project) -> None:
-    check, listing = examples("schedules.md", "sh")
+    check, _, listing = examples("schedules.md", "sh")
     run, response = map(json.loads, examples("schedules.md", "json"))
     assert project.shell(check).count("03:00") == 3
     [schedule] = json.loads(project.shell(listing))["data"]
     assert [schedule | {"next": run["due"], "last": None, "lastState": None}] == response["data"]
     project.python("schedules.md", "Handle a run")
     assert run in [json.loads(task["data"]) for task in project.tasks("jobs:reports", "ready", "blocked")]
+
+
+def test_a_schedule_is_set_shown_and_deleted(project: Project) -> None:
+    *set_and_show, delete = examples("schedules.md", "sh", "Create a schedule at run time")[0].splitlines()
+    assert "Europe/Berlin" in project.shell(*set_and_show)
+    assert project.relay.request("GET", "/schedules/digest:acme")["data"]["data"] == {"tenant": "acme"}
+    project.shell(delete)
+    assert "digest:acme" not in project.shell("wrs schedules list")
+
+
+class HelpDesk(Project):
+    """The files of guide-tenants.md, and a mail provider that fails every mail with the subject `bad`."""
+
+    def __init__(self, stack: ExitStack, binary: str, folder: pathlib.Path) -> None:
+        super().__init__(stack, binary, folder)
+        self.stack = stack
+        self.sent: list[tuple[str, str]] = []
+        # The provider responds with 429 to one request for each of these values of `Retry-After`.
+        self.refusals: list[str] = []
+        for sample in examples("guide-tenants.md", "python"):
+            with (folder / sample.partition("\n")[0].split()[-1]).open("a") as file:
+                file.write(sample.replace("8080", self.port))
+        self.functions: dict[str, Any] = {}
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("WRS_AUTH_TOKEN", self.token)
+            exec((folder / "desk.py").read_text(), self.functions)  # noqa: S102
+
+    def call(self, function: str, *arguments: object) -> None:
+        asyncio.run(self.functions[function](*arguments))
+
+    def start_worker(self) -> Process:
+        sent, refusals = self.sent, self.refusals
+
+        class Provider(BaseHTTPRequestHandler):
+            def do_POST(self) -> None:
+                mail = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+                if refusals:
+                    self.send_response(429)
+                    self.send_header("Retry-After", refusals.pop())
+                elif mail["subject"] == "bad":
+                    self.send_response(500)
+                else:
+                    sent.append((mail["tenant"], mail["subject"]))
+                    self.send_response(200)
+                self.end_headers()
+
+        provider = self.stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Provider))
+        threading.Thread(target=provider.serve_forever).start()
+        self.stack.callback(provider.shutdown)
+        settings = {"WRS_AUTH_TOKEN": self.token, "PYTHONPATH": str(ROOT / "clients/python"), "MAIL_URL": f"http://127.0.0.1:{provider.server_port}"}
+        return Process(self.stack, [sys.executable, str(self.folder / "worker.py")], settings)
+
+    def wait_for_mails(self, count: int) -> None:
+        eventually(lambda: len(self.sent) >= count, lambda: self.sent)
+
+    def mail_queue(self) -> Any:
+        return self.relay.request("GET", "/channels/desk:mail")["data"]
+
+
+@pytest.fixture
+def desk(stack: ExitStack, each_binary: str, tmp_path: pathlib.Path) -> HelpDesk:
+    return HelpDesk(stack, each_binary, tmp_path)
+
+
+def test_tenants_take_turns_and_failing_mail_blocks_nothing(desk: HelpDesk) -> None:
+    for subject in ["bad"] * 5 + ["news"] * 60:
+        desk.call("add_mail", "acme", subject)
+    desk.call("add_mail", "globex", "reply")
+    worker = desk.start_worker()
+    desk.wait_for_mails(61)
+    assert desk.sent.index(("globex", "reply")) < 30
+    worker.process.terminate()
+    assert worker.process.wait(PATIENCE) == 0, worker.lines
+
+
+def test_a_full_tenant_does_not_affect_the_others(desk: HelpDesk) -> None:
+    desk.call("add_mail", "acme", "first")
+    assert desk.mail_queue()["queue"]["groupSize"] == 10_000
+    desk.shell("wrs update desk:mail --queue groupSize=1")
+    with Relay(f"http://127.0.0.1:{desk.port}", desk.token, retry_for=0) as relay, pytest.raises(RelayError) as refusal:
+        relay.publish("desk:mail", {}, group="acme")
+    assert refusal.value.code == "group-full"
+    desk.call("add_mail", "globex", "first")
+
+
+def test_a_429_of_the_provider_pauses_all_mail(desk: HelpDesk) -> None:
+    desk.refusals.append("3")
+    desk.call("add_mail", "acme", "first")
+    desk.start_worker()
+    eventually(lambda: desk.mail_queue()["paused"], desk.mail_queue)
+    until = desk.mail_queue()["pausedUntil"] / 1000
+    desk.call("add_mail", "globex", "second")
+    desk.wait_for_mails(1)
+    assert time.time() >= until
+    desk.wait_for_mails(2)
+    assert desk.mail_queue()["totals"]["failed"] == 0
+
+
+def test_a_deadline_is_moved_and_cancelled(desk: HelpDesk) -> None:
+    now = datetime.now(UTC).replace(microsecond=0)
+    for days in (1, 90):
+        when = now + timedelta(days=days)
+        for ticket in (1, 2):
+            desk.call("set_deadline", "acme", ticket, when)
+        assert [task["due"] for task in desk.tasks("desk:deadlines", "delayed", "blocked")] == [when.timestamp() * 1000] * 2
+    desk.call("cancel_deadline", "acme", 1)
+    desk.call("set_deadline", "acme", 2, now + timedelta(seconds=2))
+    desk.start_worker()
+    desk.wait_for_mails(1)
+    assert (desk.sent, desk.tasks("desk:deadlines", "delayed", "blocked")) == ([("acme", "Ticket 2 is overdue")], [])
+
+
+def test_a_digest_is_edited_sent_and_stopped(desk: HelpDesk) -> None:
+    desk.call("set_digest", "acme", 8, 30, "Europe/Berlin")
+    desk.call("set_digest", "acme", 9, 15, "Asia/Tokyo")
+    schedule = desk.relay.request("GET", "/schedules/digest:acme")["data"]
+    assert f"{datetime.fromtimestamp(schedule['next'] / 1000, UTC):%H:%M}" == "00:15"
+    desk.call("stop_digest", "acme")
+    assert [other["name"] for other in desk.relay.request("GET", "/schedules")["data"]] == ["nightly"]
+    # A real run could take a minute, so add its task as "Handle a run" in schedules.md does.
+    run = {"due": schedule["next"], "data": schedule["data"]}
+    desk.relay.publish(schedule["queue"], run, name="digest:acme", group="schedule:digest:acme")
+    desk.start_worker()
+    desk.wait_for_mails(1)
+    assert desk.sent == [("acme", "Your daily digest")]
