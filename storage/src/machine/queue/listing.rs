@@ -91,8 +91,6 @@ impl TaskReader<'_> {
     pub(super) fn index(&self, selection: Selection, after: Option<ListPosition>, limit: usize) -> Result<Vec<Listed>> {
         let mut range = self.range(selection, after);
         if let (TaskList::Ready | TaskList::Delayed | TaskList::Leased, Some(group)) = (selection.list, selection.group)
-            // The steps of a cancellation are stored, so earlier formats must examine the same rows as they always have.
-            && self.clock.has_format_7()
         {
             let Some(narrowed) = self.narrow(range, selection.list, group)? else { return Ok(Vec::new()) };
             range = narrowed;
@@ -118,7 +116,8 @@ impl TaskReader<'_> {
         } else {
             group.activity(self.map, self.channel)?
         };
-        if let Some(task) = replaceable.filter(|_| count_max == 1)
+        let only = replaceable.filter(|_| count_max == 1 && self.clock.has_format_7());
+        if let Some(task) = only
             && let Some(TaskState { position, .. }) = rows::get(self.map, &state_key(self.channel, task.offset))?
         {
             let key = position.key(self.channel, task.offset);
