@@ -275,6 +275,62 @@ pub enum Mutant {
     LeavesFormat6,
     /// A backup reads the records that it leaves out.
     BackupReadsRecords,
+    /// The ready tasks of an unordered queue are leased in the order of their arrival.
+    IgnoresTurns,
+    /// A lease does not advance the round, so a group that returns gets many turns.
+    StaysInFirstRound,
+    /// In an unordered queue, a delayed task counts towards the limit of its group.
+    DelayedTasksTakePlaces,
+    /// A group's replacements run beside each other.
+    SharesExclusivePlace,
+    /// In an unordered queue, a deleted task does not pass its place on.
+    NeverUnblocksAfterDelete,
+    /// A user's task without a group counts towards none.
+    IgnoresOwners,
+    /// A full group refuses a task that replaces one.
+    RefusesReplacements,
+    /// The tasks from before a queue's first group size do not count.
+    NeverCountsOlderTasks,
+    /// A task that has ended still counts towards the size of its group.
+    KeepsEndedTasksCounted,
+    /// A timer cannot be moved to a later time.
+    TimerKeepsEarlierTime,
+    /// A timer does not replace a task that waits after a lease.
+    TimerSparesRetries,
+    /// A backoff ends on the wall clock.
+    BackoffFollowsWallClock,
+    /// A delay stands still during an outage.
+    DelaysOnLogTime,
+    /// A delay starts at the time on the requesting node.
+    TrustsRequestTime,
+    /// The stored delays are converted by a clock that is in doubt.
+    ConvertsInDoubt,
+    /// A stored delay that has ended returns if the clock is set back.
+    ConvertsEndedDelays,
+    /// The queues with converted delays get no alarm.
+    NeverArmsConvertedQueues,
+    /// A timed pause replaces a longer one.
+    ShortensPauses,
+    /// A queue's alarm, timed pause, round and group size are not stored.
+    ForgetsSharing,
+    /// A cancellation by group examines an index although the group has no active task, which changes its stored steps.
+    ScansForAbsentGroups,
+    /// An offer for an earlier revision of a stored schedule is applied.
+    AcceptsOutdatedOffers,
+    /// An offer for a stored schedule that is gone is applied.
+    RunsDeletedSchedules,
+    /// A schedule that is created again has the last run of the deleted one.
+    RemembersDeletedSchedules,
+    /// A trial restore does not disable the stored schedules.
+    RunsSchedulesInTrials,
+    /// The latest of three clocks wins.
+    FollowsLatestClock,
+    /// Two clocks that disagree are not in doubt.
+    TrustsTwoClocks,
+    /// A cluster follows one node's clock until another has reported.
+    FollowsFirstReport,
+    /// A new leader does not set the clock for the waiting timers.
+    SetsClockOnlyWithWrites,
 }
 
 impl Mutant {

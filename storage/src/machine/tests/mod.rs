@@ -3,16 +3,20 @@
 mod cases;
 mod costs;
 mod earlier_logs;
+mod fair_groups;
 mod format_3;
 mod format_4;
 mod format_5;
 mod format_6;
+pub(crate) mod format_7;
 mod model;
 mod publishers;
 mod random;
 mod records;
 mod removed_rows;
+mod replay;
 mod replicas;
+pub(crate) mod stored_schedules;
 mod task_records;
 mod tasks;
 
