@@ -13,7 +13,7 @@ use crate::partition::{Partition, Restore, Restored};
 use crate::protocol::*;
 
 /// The id of the restored node.
-const RESTORED: u64 = 9;
+pub(super) const RESTORED: u64 = 9;
 const SEEDS: u64 = 6;
 
 fn running(seed: u64, nodes: u64) -> World {
@@ -47,7 +47,10 @@ pub(super) fn back_up(world: &mut World, id: u64, mut meanwhile: impl FnMut(&mut
 }
 
 /// The restored files after a power loss.
-fn restore(world: &mut World, fill: impl FnOnce(Restore) -> Result<Restored, String>) -> (SimulatedDisk, Founding) {
+pub(super) fn restore(
+    world: &mut World,
+    fill: impl FnOnce(Restore) -> Result<Restored, String>,
+) -> (SimulatedDisk, Founding) {
     let disk = SimulatedDisk::new();
     let Restored { founding, .. } = fill(Restore::new(disk.clone(), world.rng.below(u64::MAX))).unwrap();
     (disk.durable_copy(), founding)
@@ -73,7 +76,7 @@ fn continue_from(world: &mut World, restored: (SimulatedDisk, Founding)) {
     resume(world);
 }
 
-fn replace_cluster(world: &mut World, (disk, founding): (SimulatedDisk, Founding)) {
+pub(super) fn replace_cluster(world: &mut World, (disk, founding): (SimulatedDisk, Founding)) {
     for id in world.ids() {
         world.remove_node(id);
     }

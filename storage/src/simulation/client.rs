@@ -25,7 +25,8 @@ pub(super) struct Client {
     writes: VecDeque<(Write, u64)>,
     queries: BTreeMap<u64, (Request, u64)>,
     unsent: Vec<Request>,
-    uses_format_6: bool,
+    /// The request for a format after 4.
+    format: Option<Request>,
     now: u64,
 }
 
@@ -44,9 +45,9 @@ impl Client {
     }
 
     /// Asks this leader and all later ones for the format.
-    pub(super) fn use_format_6(&mut self) {
-        self.uses_format_6 = true;
-        self.unsent.push(Request::UseFormat6);
+    pub(super) fn use_format(&mut self, request: Request) {
+        self.format = Some(request.clone());
+        self.unsent.push(request);
     }
 
     pub(super) fn write(&mut self, channel: ChannelKey, operation: Operation) {
@@ -82,7 +83,7 @@ impl Client {
         };
         if self.leadership.replace(leadership) != Some(leadership) {
             self.last_resent = self.last_number;
-            self.unsent = vec![if self.uses_format_6 { Request::UseFormat6 } else { Request::UseFormat4 }];
+            self.unsent = vec![self.format.clone().unwrap_or(Request::UseFormat4)];
             self.unsent.extend(self.writes.iter().map(|(write, _)| Request::Write(write.clone())));
             self.unsent.extend(self.queries.values().map(|(request, _)| request.clone()));
         }
@@ -104,6 +105,7 @@ impl Client {
             response @ (Response::Tasks { ticket, .. }
             | Response::Acked { ticket, .. }
             | Response::Listed { ticket, .. }
+            | Response::Schedules { ticket, .. }
             | Response::QueuesDescribed { ticket, .. }) => {
                 (Reply::Other(response), self.queries.remove(&ticket).unwrap().1)
             }

@@ -6,6 +6,7 @@ mod check_tests;
 mod checker;
 mod checkpoint_tests;
 mod client;
+mod clock_reports;
 mod controls;
 mod damage_tests;
 mod disk;
@@ -24,6 +25,7 @@ mod space_tests;
 mod store_tests;
 mod task_groups;
 mod task_records;
+mod timers;
 mod verify;
 mod world;
 

@@ -5,6 +5,7 @@ use std::panic::catch_unwind;
 use super::{
     backup_tests, check_tests, checkpoint_tests, controls, damage_tests, exhaustion, group_tests, migration_tests,
     operator, operator_tests, power_tests, random, schedules, space_tests, store_tests, task_groups, task_records,
+    timers,
 };
 use crate::mutants::{self, Mutant};
 
@@ -45,6 +46,10 @@ fn scheduled_runs() {
     for seed in 0..schedules::SEEDS {
         schedules::run(seed);
     }
+}
+
+fn timed_tasks() {
+    (0..8 * timers::SEEDS).for_each(timers::run);
 }
 
 fn recorded_tasks() {
@@ -103,6 +108,17 @@ caught! {
     ignoring_overdue_runs: IgnoresOverdueRuns by scheduled_runs;
     keeping_every_overdue_run: KeepsEveryOverdueRun by scheduled_runs;
     skipping_schedule_import: SkipsScheduleImport by scheduled_runs;
+    delaying_on_log_time: DelaysOnLogTime by timed_tasks;
+    trusting_the_time_of_a_request: TrustsRequestTime by timed_tasks;
+    following_the_latest_clock: FollowsLatestClock by timed_tasks;
+    trusting_two_clocks: TrustsTwoClocks by timed_tasks;
+    following_the_first_report: FollowsFirstReport by timed_tasks;
+    setting_the_clock_only_with_writes: SetsClockOnlyWithWrites by timed_tasks;
+    shortening_pauses: ShortensPauses by timed_tasks;
+    forgetting_alarms_and_sizes: ForgetsSharing by timed_tasks;
+    running_deleted_schedules: RunsDeletedSchedules by timed_tasks;
+    remembering_deleted_schedules: RemembersDeletedSchedules by timed_tasks;
+    running_schedules_in_trials: RunsSchedulesInTrials by timed_tasks;
     forgetting_the_totals_of_records: ForgetsRecordTotals by recorded_tasks;
     ignoring_the_budget_of_records: RecordsIgnoreBudget by recorded_tasks;
     hiding_skipped_records: HidesSkippedRecords by recorded_tasks;

@@ -102,6 +102,8 @@ pub(super) struct Shard {
     counts: Option<QueueCounts>,
     has_listed_dead: bool,
     requests: Vec<Request>,
+    /// When to report the node's clock again.
+    report_at: u64,
 }
 
 impl Shard {
@@ -120,6 +122,7 @@ impl Shard {
             counts: None,
             has_listed_dead: false,
             requests: Vec::new(),
+            report_at: 0,
         }
     }
 
@@ -144,10 +147,21 @@ impl Shard {
         self.leadership = Some(leadership);
         self.is_following = false;
         self.uncredited = 0;
+        self.report_at = 0;
         self.pending.clear();
         let confirmed = self.confirmed();
         let repeat = |(write, _): &(Write, _)| Request::Write(Write { confirmed, ..write.clone() });
         self.requests = self.unconfirmed.iter().map(repeat).collect();
+    }
+
+    /// Reports the node's clock about once a second, and to each new leader. Returns whether it has.
+    pub(super) fn report_clock(&mut self, now: u64, millis: u64) -> bool {
+        let is_due = now >= self.report_at;
+        if is_due {
+            self.report_at = now + 1_000;
+            self.requests.push(Request::ReportClock(millis));
+        }
+        is_due
     }
 
     fn confirmed(&self) -> u64 {

@@ -135,7 +135,7 @@ pub(super) fn run(seed: u64) {
     run.world.start_together([3, 1, 3, 3][seed as usize % 4]);
     for round in 0..4 {
         if round == seed % 5 {
-            run.client.use_format_6();
+            run.client.use_format(Request::UseFormat6);
         }
         for _ in 0..20 {
             run.act();
@@ -160,7 +160,7 @@ pub(super) fn shrink(seed: u64) {
     run.world.publish_views();
     for has_format_6 in [false, true] {
         if has_format_6 {
-            run.client.use_format_6();
+            run.client.use_format(Request::UseFormat6);
         }
         random::disturb(&mut run.world);
         run.exchange();

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::Rng;
 use super::checker::Checker;
+use super::clock_reports::ClockReports;
 use super::disk::{SimulatedDisk, Trip};
 use super::network::{self, Network, Packet, Payload};
 use super::shard::{Clients, Load, Shard};
@@ -65,6 +66,8 @@ pub(super) struct Node {
     pub(super) member: Member,
     /// Whether the test has damaged its files.
     pub(super) may_be_damaged: bool,
+    /// What its wall clock shows at the start of the simulation. Without one, it reports no time.
+    pub(super) wall_origin: Option<u64>,
 }
 
 pub(super) struct World {
@@ -73,6 +76,7 @@ pub(super) struct World {
     pub(super) nodes: BTreeMap<u64, Node>,
     pub(super) network: Network,
     pub(super) clients: Clients,
+    pub(super) clock_reports: ClockReports,
     pub(super) sizes: Sizes,
     /// Each node's `WRS_MAX_STORAGE`, by its id.
     pub(super) bytes_max: fn(u64) -> u64,
@@ -114,6 +118,7 @@ impl World {
                 now: 0,
                 retries_at: 0,
             },
+            clock_reports: ClockReports::default(),
             sizes: SIZES,
             bytes_max: |_| BYTES_MAX,
             has_limited_disk: false,
@@ -190,7 +195,7 @@ impl World {
     pub(super) fn add_node_with(&mut self, id: u64, disk: SimulatedDisk) {
         self.highest_id = self.highest_id.max(id);
         let member = Member { node: id, session: None, is_stopping: false, is_leaving: false };
-        self.nodes.insert(id, Node { disk, process: None, member, may_be_damaged: false });
+        self.nodes.insert(id, Node { disk, process: None, member, may_be_damaged: false, wall_origin: None });
         self.start(id);
     }
 
@@ -382,7 +387,12 @@ impl World {
             self.clients_at = self.now + 1 + self.rng.below(2 * CLIENT_INTERVAL_MS);
         }
         for id in self.ids() {
-            let Some(process) = &mut self.nodes.get_mut(&id).unwrap().process else { continue };
+            let Node { process: Some(process), wall_origin, .. } = self.nodes.get_mut(&id).unwrap() else { continue };
+            if let Some(millis) = wall_origin.map(|origin| origin + self.now)
+                && process.shard.report_clock(self.now, millis)
+            {
+                self.clock_reports.on_sent(process.session, millis, self.now);
+            }
             while let Some((_, view)) = process.views.pop_front_if(|(at, _)| *at <= self.now) {
                 process.inbox.push(Input::View(view));
             }
@@ -429,6 +439,7 @@ impl World {
             disk.run_background();
         }
         let has_view = process.inbox.iter().any(|input| matches!(input, Input::View(_)));
+        self.clock_reports.on_step(&process.inbox, self.now);
         process.partition.discount_stall(now);
         process.partition.step(now, process.inbox.drain(..), &mut |output| match disk.tripped() {
             None | Some(Trip::SyncFailure) => outputs.push(output),
