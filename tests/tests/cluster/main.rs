@@ -45,6 +45,7 @@ mod settings;
 mod shortages;
 mod task_records;
 mod tasks;
+mod timers;
 mod upgrade;
 mod upgrade_durable;
 mod upgrade_records;

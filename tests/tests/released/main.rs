@@ -28,6 +28,7 @@ mod format_13;
 mod format_9;
 mod multiplexed;
 mod release;
+mod store_7;
 
 use std::path::{Path, PathBuf};
 
@@ -79,6 +80,7 @@ fn every_folder_opens(kind: Kind) {
             data_durable::FOLDER,
             data_tasks::FOLDER,
             format_13::FOLDER,
+            store_7::FOLDER,
         ];
         if folder.join("data").is_dir() && !checked_elsewhere.iter().any(|own| folder.ends_with(own)) {
             stores += folder_opens(kind, &folder, &SETTINGS, holds);

@@ -14,7 +14,7 @@ impl Jobs {
         self.ok("GET", "", "")["data"][name].take()
     }
 
-    fn patch(&mut self, queue: Value) -> (u16, Value) {
+    pub(crate) fn patch(&mut self, queue: Value) -> (u16, Value) {
         self.call_as(API_TOKEN, "PATCH", "", &json!({"queue": queue}).to_string())
     }
 

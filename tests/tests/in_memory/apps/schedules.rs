@@ -11,7 +11,7 @@ use super::queues::{Jobs, start};
 const SECOND: Duration = Duration::from_secs(1);
 const FIRST_DUE: u64 = START.next_multiple_of(60);
 
-fn due(minute: u64) -> u64 {
+pub(crate) fn due(minute: u64) -> u64 {
     (FIRST_DUE + 60 * minute) * 1_000
 }
 
@@ -22,17 +22,17 @@ fn every_minute() -> Jobs {
 }
 
 /// Sets the clock to just before a due time, and runs until two seconds after it.
-fn pass(app: &mut App, minute: u64) {
+pub(crate) fn pass(app: &mut App, minute: u64) {
     app.node.set_seconds(due(minute) / 1_000 - 1);
     app.wait(3 * SECOND);
 }
 
-fn logged(app: &App, event: &str) -> usize {
+pub(crate) fn logged(app: &App, event: &str) -> usize {
     app.node.log.iter().filter(|name| **name == event).count()
 }
 
 /// Acknowledges the ready runs, and returns their due times.
-fn runs(jobs: &mut Jobs) -> Vec<u64> {
+pub(crate) fn runs(jobs: &mut Jobs) -> Vec<u64> {
     let due = |data: Value| serde_json::from_str::<Value>(data.as_str().unwrap()).unwrap()["due"].as_u64().unwrap();
     jobs.work_off().into_iter().map(due).collect()
 }
@@ -40,7 +40,7 @@ fn runs(jobs: &mut Jobs) -> Vec<u64> {
 #[test]
 fn a_schedule_starts_with_its_next_run_and_its_runs_neither_overlap_nor_pile_up() {
     let mut jobs = every_minute();
-    let listed = json!({"name": "tick", "queue": "jobs:a", "cron": "* * * * *", "timezone": "UTC", "data": {"n": 1}, "next": due(0), "last": null, "lastState": null});
+    let listed = json!({"name": "tick", "queue": "jobs:a", "cron": "* * * * *", "timezone": "UTC", "data": {"n": 1}, "next": due(0), "last": null, "lastState": null, "source": "file"});
     assert_eq!((jobs.app.manage("GET", "/schedules", ""), jobs.counts()), (json!([listed]), [0; 4]));
     pass(&mut jobs.app, 0);
     let task = jobs.lease("for=1h").remove(0);

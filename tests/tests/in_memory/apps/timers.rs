@@ -1,75 +1,186 @@
-//! A timer that is overdue, or that counts from long ago, does not end what a client still uses.
+//! Tasks that are due at a time of the clock, and pauses that end by themselves.
 
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
+use wrs_core::unstable::time::rfc_3339;
 
-use super::app::{API_TOKEN, App};
+use super::app::{API_TOKEN, body};
+use super::queues::{Jobs, of, start, texts};
 
 const SECOND: Duration = Duration::from_secs(1);
+const DAY: u64 = 86_400;
 
-#[test]
-fn a_send_only_client_keeps_its_channel_through_a_pause() {
-    let allow = json!([{"channels": "room:*", "may": ["send"]}]);
-    let namespaces = json!({"room": {"pattern": "pub-sub", "timeout": "4s", "allow": allow}});
-    // In some of these pauses, the channel's timer is due before the client's next report.
-    for half_seconds in 1..=12 {
-        let mut app = App::start(&namespaces, &[]);
-        let rooms = ["/channels/room:1", "/channels/room:2", "/channels/room:3", "/channels/room:4"];
-        for room in rooms {
-            app.manage("PUT", room, "{}");
-        }
-        app.node.run_for(SECOND);
-        let token = app.jwt("ada", &json!({}));
-        let sockets = rooms.map(|room| app.socket(&format!("{room}/connect"), &token));
-        app.node.run_for(half_seconds * SECOND / 2);
-        app.node.advance(5 * SECOND);
-        app.node.run_for(SECOND);
-        for socket in &sockets {
-            assert_eq!(app.node.response(socket.conn).map(|response| response.status), Some(101));
-            assert_eq!(app.close_code(socket), None, "the pause began after {half_seconds} half seconds");
-        }
+impl Jobs {
+    /// Returns the time in so many seconds, as a text and in milliseconds.
+    fn time_in(&self, seconds: u64) -> (String, u64) {
+        let time = self.app.node.seconds() + seconds;
+        (rfc_3339(Duration::from_secs(time)), time * 1_000)
+    }
+
+    fn due_times(&mut self) -> Vec<u64> {
+        let tasks = self.ok("GET", "/tasks?state=delayed", "")["data"].take();
+        tasks.as_array().unwrap().iter().map(|task| task["due"].as_u64().unwrap()).collect()
+    }
+
+    /// Steps the wall clock alone.
+    fn step_clock(&mut self, seconds: i64) {
+        let time = self.app.node.seconds().saturating_add_signed(seconds);
+        self.app.node.set_seconds(time);
+        self.app.wait(2 * SECOND);
+    }
+
+    fn pause_state(&mut self) -> Value {
+        let queue = self.ok("GET", "", "")["data"].take();
+        json!([queue["paused"], queue["pausedUntil"].as_u64().map(|end| end / 1_000)])
     }
 }
 
 #[test]
-fn an_old_streaming_response_has_time_to_read_its_end() {
-    let is_read_in_time = |age: Duration, delay: Duration| {
-        let mut app = App::start(&json!({"room": {"pattern": "pub-sub"}}), &["WRS_KEEPALIVE_TIMEOUT=20s"]);
-        let stream = app.send("GET", "/channels/room:1/stream", API_TOKEN, "", "");
-        app.node.run_for(age);
-        app.node.stall(stream);
-        app.manage("POST", "/channels/room:1/messages", "the last message");
-        app.node.report_backlogs();
-        app.manage("DELETE", "/channels/room:1", "");
-        app.node.report_backlogs();
-        app.node.run_for(delay);
-        if app.node.is_closed(stream) {
-            return false;
-        }
-        app.node.resume_reading(stream);
-        let text = app.node.text(stream);
-        text.contains("the last message") && text.contains("4404")
-    };
-    for age in [5, 19, 21, 29, 39] {
-        assert!(is_read_in_time(age * SECOND, 19 * SECOND), "at an age of {age} s");
-        assert!(!is_read_in_time(age * SECOND, 60 * SECOND), "at an age of {age} s");
+fn every_way_to_publish_takes_a_time_and_confirms_it() {
+    let mut jobs = Jobs { app: start(&[]), path: "/channels/jobs:a".to_owned(), token: API_TOKEN.to_owned() };
+    let (at, millis) = jobs.time_in(60);
+    assert_eq!(jobs.ok("POST", &format!("/messages?at={at}"), "post")["data"]["at"], millis);
+
+    let entries = json!([
+        {"channels": ["jobs:a"], "data": "default", "group": "g"},
+        {"channels": ["jobs:a"], "data": "past", "group": "h", "at": "1960-01-01T00:00:00+01:00"},
+        {"channels": ["jobs:a"], "data": "no delay", "group": "i", "delay": 0},
+    ]);
+    let batch = json!({"messages": entries}).to_string();
+    let results = body(&jobs.app.request("POST", &format!("/messages?at={at}"), API_TOKEN, "", &batch))["data"].take();
+    assert_eq!(json!([results[0]["at"], results[1]["at"], results[2]["at"]]), json!([millis, 0, null]), "{results}");
+
+    // The second and the third share one write.
+    let mut socket = jobs.app.socket("/connect", API_TOKEN);
+    jobs.app.frames(&mut socket);
+    for id in 0..3 {
+        let publish = json!({"op": "publish", "id": id, "channel": "jobs:a", "data": "x", "at": at, "pipeline": 1, "key": id.to_string()});
+        jobs.app.node.write_text(socket.conn, &publish.to_string());
     }
+    jobs.app.wait(SECOND);
+    assert_eq!(
+        Vec::from_iter(jobs.app.frames(&mut socket).iter().map(|receipt| receipt["at"].as_u64())),
+        [Some(millis); 3]
+    );
+
+    assert_eq!((jobs.due_times(), jobs.work_off()), (vec![millis; 5], vec![json!("past"), json!("no delay")]));
+    jobs.app.wait(57 * SECOND);
+    assert_eq!(jobs.counts(), [0, 5, 0, 0]);
+    jobs.app.wait(3 * SECOND);
+    assert_eq!(jobs.counts(), [5, 0, 0, 0]);
 }
 
 #[test]
-#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
-fn these_tests_notice_each_mutant() {
-    use wrs_tests::mutation::{Mutation, OF_TIMERS, switch_on};
-    for (mutant, _) in OF_TIMERS {
-        let test: fn() = match mutant {
-            Mutation::ExpiresUnderPublisher => a_send_only_client_keeps_its_channel_through_a_pause,
-            Mutation::CutsOffOldStream => an_old_streaming_response_has_time_to_read_its_end,
-            _ => panic!("{mutant:?} has no test"),
+fn a_time_needs_an_offset_and_a_queue_excludes_a_delay_and_reaches_366_days() {
+    let mut jobs = Jobs::new(json!({}));
+    let ((last, _), (too_late, _)) = (jobs.time_in(366 * DAY), jobs.time_in(366 * DAY + 2));
+    jobs.add(&["leased"]);
+    let task = jobs.lease("").remove(0);
+    for path in ["/messages".to_owned(), of(&task, "nack"), of(&task, "release")] {
+        let mistakes =
+            ["at=2027-01-01T10:00:00", "at=1800000000", &format!("at={too_late}"), &format!("at={last}&delay=1s")];
+        for query in mistakes {
+            assert_eq!(jobs.error("POST", &format!("{path}?{query}")), "400 malformed", "{path}?{query}");
+        }
+        assert!(jobs.error("POST", &format!("{path}?delay=367d")).starts_with("400"));
+    }
+    for query in [format!("at={last}"), "delay=366d".to_owned()] {
+        jobs.ok("POST", &format!("/messages?{query}"), "task");
+    }
+    assert_eq!(jobs.counts(), [0, 2, 1, 0]);
+    assert_eq!(
+        jobs.app.request("POST", &format!("/channels/room:1/messages?at={last}"), API_TOKEN, "", "x").status,
+        400
+    );
+}
+
+#[test]
+fn delays_follow_the_clock_but_backoffs_and_leases_do_not_and_a_ready_task_stays_ready() {
+    let mut jobs = Jobs::new(json!({"backoff": "10m", "lease": "10m"}));
+    jobs.add(&["backoff", "release", "nack", "leased"]);
+    let tasks = jobs.lease("limit=4");
+    for (task, action) in tasks.iter().zip(["nack", "release?delay=1h", "nack?delay=2h"]) {
+        jobs.settle(task, action);
+    }
+    jobs.ok("POST", "/messages?delay=3h", "delay");
+    jobs.step_clock(4 * 3_600);
+    jobs.step_clock(-30 * DAY.cast_signed());
+    assert_eq!(jobs.counts(), [3, 1, 1, 0]);
+    assert_eq!(jobs.work_off(), ["release", "nack", "delay"]);
+}
+
+#[test]
+fn a_new_time_moves_a_timer_in_both_directions_also_after_a_lease_and_its_group_cancels_it() {
+    for is_ordered in [true, false] {
+        let mut jobs = Jobs::new(json!({"ordered": is_ordered, "size": 1, "groupSize": 1}));
+        let set = |jobs: &mut Jobs, seconds| {
+            let (at, millis) = jobs.time_in(seconds);
+            jobs.ok("POST", &format!("/messages?group=ticket&replace=true&at={at}"), "deadline");
+            millis
         };
-        switch_on(Some(*mutant));
-        let result = std::panic::catch_unwind(test);
-        switch_on(None);
-        assert!(result.is_err(), "{mutant:?} was not noticed");
+        for seconds in [100, 200, 50] {
+            assert_eq!(vec![set(&mut jobs, seconds)], jobs.due_times());
+        }
+        let due = jobs.due_times();
+        jobs.ok("POST", "/messages?group=ticket&replace=true&delay=1h", "a delay cannot postpone it");
+        assert_eq!(jobs.due_times(), due);
+        for action in ["nack", "release?delay=1d"] {
+            set(&mut jobs, 0);
+            jobs.app.wait(SECOND);
+            let task = jobs.lease("").remove(0);
+            jobs.settle(&task, action);
+            assert_eq!(vec![set(&mut jobs, 300)], jobs.due_times(), "{action}");
+        }
+        assert_eq!(jobs.ok("POST", "/tasks/all/cancel?state=delayed&group=ticket", "")["data"]["count"], 1);
+        assert_eq!(jobs.counts(), [0; 4]);
+    }
+}
+
+#[test]
+fn a_pause_ends_by_itself_and_never_shortens_another() {
+    let mut jobs = Jobs::new(json!({}));
+    let now = jobs.app.node.seconds();
+    assert_eq!(jobs.ok("POST", "/pause?for=20s", "")["data"], json!({"for": 20_000}));
+    jobs.ok("POST", "/pause", r#"{"for":"5s"}"#);
+    assert_eq!(jobs.pause_state(), json!([true, now + 20]));
+    jobs.add(&["task"]);
+    let request = jobs.wait_for_task();
+    jobs.app.wait(19 * SECOND);
+    assert_eq!(jobs.leased_by(request), None);
+    jobs.app.wait(2 * SECOND);
+    assert_eq!((jobs.leased_by(request).unwrap().len(), jobs.pause_state()), (1, json!([false, null])));
+
+    for query in ["?for=5s", "", "?for=5s"] {
+        jobs.ok("POST", &format!("/pause{query}"), "");
+    }
+    jobs.app.wait(10 * SECOND);
+    assert_eq!(jobs.pause_state(), json!([true, null]));
+    for mistake in ["for=0", "for=30", "for=367d", "duration=30s"] {
+        assert!(jobs.error("POST", &format!("/pause?{mistake}")).starts_with("400"), "{mistake}");
+    }
+}
+
+#[test]
+fn a_manager_can_pause_the_queue_with_a_release_over_http_and_on_a_websocket() {
+    let mut jobs = Jobs::new(json!({}));
+    let worker_token = jobs.scoped("receive");
+    jobs.add(&["refused by the provider", "next"]);
+    let task = jobs.lease("").remove(0);
+    assert_eq!(jobs.error("POST", &of(&task, "release?pause=true")), "400 malformed");
+    assert_eq!(jobs.call_as(&worker_token, "POST", &of(&task, "release?pause=true&delay=9s"), "").0, 403);
+    assert_eq!((jobs.pause_state(), jobs.counts()), (json!([false, null]), [1, 0, 1, 0]));
+
+    let (at, millis) = jobs.time_in(9);
+    let response = jobs.ok("POST", &of(&task, "release"), &json!({"at": at, "pause": true}).to_string());
+    assert_eq!((&response["data"], jobs.lease("")), (&json!({"at": millis, "pause": true}), vec![]));
+    assert_eq!(jobs.error("POST", &of(&task, "release?pause=true&delay=1h")), "409 lease-lost");
+    jobs.app.wait(10 * SECOND);
+
+    for (token, result) in [(worker_token, "error"), (jobs.token.clone(), "ok")] {
+        let mut worker = jobs.app.socket(&format!("{}/connect?confirm=true", jobs.path), &token);
+        let task = jobs.app.frames(&mut worker).remove(0);
+        let results = jobs.app.call(&mut worker, &json!({"release": task["lease"], "delay": "1m", "pause": true}));
+        assert_eq!((texts(&results, "type"), &jobs.pause_state()[0]), (vec![result], &json!(result == "ok")));
     }
 }

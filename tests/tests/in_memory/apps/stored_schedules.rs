@@ -1,0 +1,152 @@
+//! Schedules that are created at run time. The storage's simulator covers failovers.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::app::{API_TOKEN, body};
+use super::queues::{Jobs, start, texts};
+use super::schedules::{due, logged, pass, runs};
+
+const SECOND: Duration = Duration::from_secs(1);
+const IN_FILE: &str =
+    r#"WRS_SCHEDULES={"file-1":{"queue":"jobs:b","cron":"@yearly"},"file-2":{"queue":"jobs:b","cron":"@yearly"}}"#;
+
+fn server(settings: &[&str]) -> Jobs {
+    Jobs { app: start(settings), path: "/channels/jobs:a".to_owned(), token: API_TOKEN.to_owned() }
+}
+
+impl Jobs {
+    fn schedule(&mut self, method: &str, rest: &str, definition: &str) -> (u16, Value) {
+        let response = self.app.request(method, &format!("/schedules{rest}"), API_TOKEN, "", definition);
+        (response.status, body(&response))
+    }
+
+    /// Returns the status.
+    fn put_schedule(&mut self, name: &str, cron: &str) -> u16 {
+        self.schedule("PUT", &format!("/{name}"), &json!({"queue": "jobs:a", "cron": cron}).to_string()).0
+    }
+}
+
+#[test]
+fn a_schedule_is_put_repeated_edited_and_erased() {
+    let mut jobs = server(&[]);
+    for method in ["GET", "DELETE"] {
+        assert_eq!(jobs.schedule(method, "/digest:7", "").1["code"], "no-schedule");
+    }
+    let definition = "\u{feff}{\"queue\":\"jobs:a\",\"cron\":\"* * * * *\",\"timezone\":\"europe/berlin\",\"data\":123456789012345678901234567890}\r\n";
+    let (status, created) = jobs.schedule("PUT", "/digest%3A7", definition);
+    let shown = |field: &str| created["data"][field].clone();
+    assert_eq!(
+        (status, json!(["name", "timezone", "next", "source"].map(shown))),
+        (201, json!(["digest:7", "Europe/Berlin", due(0), "api"]))
+    );
+    pass(&mut jobs.app, 0);
+    assert_eq!(jobs.schedule("PUT", "/digest:7", definition).0, 200);
+    jobs.app.wait(3 * SECOND);
+    let task = jobs.lease("").remove(0);
+    let data = format!(r#"{{"due":{},"data":123456789012345678901234567890}}"#, due(0));
+    assert_eq!(json!([task["name"], task["group"], task["data"]]), json!(["digest:7", "schedule:digest:7", data]));
+    jobs.settle(&task, "ack");
+
+    // What a client has read can be put again.
+    let mut read = jobs.schedule("GET", "/digest:7", "").1["data"].take();
+    assert_eq!(json!([read["last"], read["lastState"]]), json!([due(0), "finished"]));
+    read["data"] = Value::Null;
+    assert_eq!(jobs.schedule("PUT", "/digest:7", &read.to_string()).0, 200);
+    pass(&mut jobs.app, 5);
+    assert_eq!((runs(&mut jobs), logged(&jobs.app, "schedule-missed")), (vec![due(5)], 1));
+
+    assert_eq!(jobs.schedule("DELETE", "/digest:7", "").0, 200);
+    pass(&mut jobs.app, 7);
+    assert_eq!(jobs.put_schedule("digest:7", "* * * * *"), 201);
+    jobs.app.wait(3 * SECOND);
+    assert_eq!(runs(&mut jobs), [0; 0], "creating it again adds no missed run");
+    pass(&mut jobs.app, 8);
+    assert_eq!(runs(&mut jobs), [due(8)]);
+}
+
+#[test]
+fn a_mistake_is_named_and_a_name_of_the_file_is_refused() {
+    let mut jobs = server(&[IN_FILE]);
+    for (name, definition, cause) in [
+        ("a", "", "JSON object"),
+        ("a", r#"{"queue":"jobs:a"}"#, "cron is missing"),
+        ("a", r#"{"queue":"jobs:a","cron":"0 0 30 2 *"}"#, "never fires"),
+        ("a", r#"{"queue":"jobs:a","cron":"@daily","tz":"UTC"}"#, "unknown field"),
+        ("a", r#"{"queue":"jobs:a","cron":"@daily","timezone":"Berlin"}"#, "time zone"),
+        ("a", r#"{"queue":"room:1","cron":"@daily"}"#, "namespace of work queues"),
+        ("a%20b", r#"{"queue":"jobs:a","cron":"@daily"}"#, "invalid name"),
+    ] {
+        let (status, problem) = jobs.schedule("PUT", &format!("/{name}"), definition);
+        assert!(status == 400 && problem.to_string().contains(cause), "{problem}");
+    }
+    for method in ["PUT", "DELETE"] {
+        assert_eq!(jobs.schedule(method, "/file-1", "").1["code"], "schedule-in-file");
+    }
+    assert_eq!(jobs.schedule("GET", "/file-1", "").1["data"]["source"], "file");
+    for method in ["GET", "PUT", "DELETE"] {
+        assert_eq!(jobs.app.request(method, "/schedules/a", "", "", "").status, 401);
+    }
+}
+
+#[test]
+fn the_pages_of_the_list_have_each_schedule_once_and_each_gets_its_run() {
+    let mut jobs = server(&[IN_FILE]);
+    let names: BTreeSet<String> = (0..100).map(|tenant| format!("a-name-with-a-long-start:{tenant}")).collect();
+    for name in &names {
+        assert_eq!(jobs.put_schedule(name, "* * * * *"), 201);
+    }
+    for limit in [1, 2, 7, 1_000] {
+        let (mut listed, mut after) = (Vec::new(), Some(String::new()));
+        while let Some(position) = after {
+            let (_, page) = jobs.schedule("GET", &format!("?limit={limit}&after={position}"), "");
+            let rows = page["data"].as_array().unwrap();
+            assert!(rows.len() <= limit);
+            listed.extend(texts(rows, "name").into_iter().map(str::to_owned));
+            after = page["next"].as_str().map(str::to_owned);
+        }
+        assert_eq!((listed.len(), &listed[..2]), (102, &["file-1".to_owned(), "file-2".to_owned()][..]), "{limit}");
+        assert_eq!(BTreeSet::from_iter(listed.split_off(2)), names);
+    }
+    jobs.app.wait(3 * SECOND);
+    pass(&mut jobs.app, 0);
+    assert_eq!(runs(&mut jobs), [due(0); 100]);
+}
+
+#[test]
+fn a_refused_run_is_logged_once_and_added_when_there_is_room_and_a_corrected_clock_is_followed() {
+    let mut jobs = server(&[]);
+    assert_eq!((jobs.put_schedule("tick", "* * * * *"), jobs.patch(json!({"size": 1})).0), (201, 200));
+    jobs.add(&["in the way"]);
+    pass(&mut jobs.app, 0);
+    jobs.app.wait(10 * SECOND);
+    assert_eq!((jobs.work_off(), logged(&jobs.app, "schedule-refused")), (vec![json!("in the way")], 1));
+    jobs.app.wait(15 * SECOND);
+    assert_eq!(runs(&mut jobs), [due(0)]);
+
+    for minute in [100_000, 1, 2] {
+        pass(&mut jobs.app, minute);
+        jobs.app.wait(2 * SECOND);
+        assert!(runs(&mut jobs) == [due(minute)] || minute == 1, "{minute}");
+    }
+    assert_eq!(logged(&jobs.app, "schedule-clock-reset"), 1);
+}
+
+#[test]
+fn only_a_manager_can_publish_with_the_name_or_the_group_of_a_stored_schedule() {
+    let mut jobs = server(&[]);
+    jobs.put_schedule("digest", "@yearly");
+    jobs.app.wait(3 * SECOND);
+    let user = jobs.app.jwt("ada", &json!({"wrs": {"send": ["jobs:*"]}}));
+    let scoped = jobs.scoped("send");
+    let mut post = |token: &str, target: &str, name: &str| {
+        jobs.app.request("POST", &format!("/channels/{target}"), token, &format!("WRS-Name: {name}\r\n"), "x").status
+    };
+    for (token, status) in [(&*user, 403), (&scoped, 403), (API_TOKEN, 200)] {
+        assert_eq!([post(token, "jobs:a/messages", "digest"), post(token, "jobs:a/messages", "other")], [status, 200]);
+    }
+    assert_eq!(post(&scoped, "jobs:a/messages?group=schedule:digest", "other"), 403);
+    assert_eq!(post(&user, "jobs:b/messages", "digest"), 200);
+}
