@@ -18,11 +18,26 @@ const bundle = (entry, options) =>
 const withNamedExports = (code) =>
   code.replace(/export\{([^}]*)\};\n$/, (_, list) => `export const ${list.replace(/([\w$]+) as (\w+)/g, '$2=$1')};\n`);
 // Long property names that only the client's own modules use. Every page loads wrs.js, so its size has a limit.
-const INTERNAL = /^(isDeduplicated|isPassive|maxInFlight|mayReturn|mayUpgrade|mustSplit|needsToken|tokenAcceptedAt)$/;
+const INTERNAL = [
+  'findMatch',
+  'hasEnded',
+  'isConfirmed',
+  'isDeduplicated',
+  'isExpected',
+  'isPassive',
+  'maxInFlight',
+  'mayReturn',
+  'mayUpgrade',
+  'mustSplit',
+  'needsToken',
+  'quota',
+  'resetBackoff',
+  'tokenAcceptedAt',
+  'wakeWaiters',
+];
+const mangleProps = new RegExp(`^(${INTERNAL.join('|')})$`);
 const outputs = {
-  'wrs.min.js': withNamedExports(
-    bundle(new URL('src/index.js', import.meta.url), { format: 'esm', mangleProps: INTERNAL }),
-  ),
+  'wrs.min.js': withNamedExports(bundle(new URL('src/index.js', import.meta.url), { format: 'esm', mangleProps })),
   // The page's content security policy allows a single script.
   'console.min.js': bundle(new URL('console/main.js', pages), { format: 'iife' }),
   'session.min.js': bundle(new URL('console/shared_session.js', pages), { format: 'iife', globalName: 'session' }),

@@ -372,8 +372,8 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
 
   test('the settings and hints of a queue depend on whether it is ordered', async (t) => {
     for (const queue of ['jobs:groups', 'fair:groups']) await relay.publish(queue, 'task');
-    t.after(() => Promise.all(['jobs:groups', 'fair:groups'].map((queue) => relay.deleteChannel(queue))));
     const { page, open, fact } = await openConsole(t, 'channel?id=jobs:groups&state=blocked');
+    t.after(() => Promise.all(['jobs:groups', 'fair:groups'].map((queue) => relay.deleteChannel(queue))));
     const facts = () => Promise.all(['Groups', 'Group limit', 'Group size'].map(fact));
     await soon(facts, ['ordered', '1', 'no limit']);
     await page.getByText('These wait for earlier tasks of their group.').waitFor();

@@ -44,6 +44,8 @@ export interface Outgoing<Content> {
   /** The application's idempotency key, or from the first attempt on a numbered one. */
   key?: string;
   sequence?: number;
+  /** Tasks with the same value count towards the same `groupSize`. One with `replace` has none, because it may fit into a full group. */
+  quota?: string;
   /** Whether an attempt may have published it. */
   isUncertain?: boolean;
   /** When the first such attempt started, or else the latest attempt. */

@@ -170,8 +170,14 @@ export class Outbox {
     const lastPublished = messages.map((message) => Boolean(isPublished(message))).lastIndexOf(true);
     let mustWait = false;
     const retried = messages.filter((message, index) => {
-      const { result = {}, content, settle } = message;
+      const { content, settle, quota } = message;
+      let { result = {} } = message;
       if (!isFailure(result)) return settle(result);
+      // Skipped tasks of a full group share its refusal. Otherwise each would need a round trip, while other groups wait.
+      if (quota && result.code === 'pipeline-failed') {
+        result =
+          messages.find((other) => other.quota === quota && other.result?.code === 'group-full')?.result ?? result;
+      }
       // One invalid or large message makes the server refuse a whole request. Halving the batch finds it.
       if (result.mustSplit) return (this.#batchMax = Math.ceil(messages.length / 2));
       const { status = 0, code } = result;

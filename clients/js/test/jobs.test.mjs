@@ -295,6 +295,19 @@ describe('jobs', { timeout: 2 * PATIENCE_MS }, () => {
     },
   );
 
+  test('connect refuses the tasks of a full group together, but not one that replaces', async (t) => {
+    const { name, gate, relay, requests } = await openQueue(t, server, 0);
+    const { token } = await relay.request('PUT', `/channels/${name}`, { queue: { groupSize: 1 } });
+    preferTransport(0);
+    const connection = connect(gate.origin);
+    t.after(() => connection.close());
+    const publish = (replace) => connection.publish(name, 'task', { group: 'full', replace, token });
+    await publish(true);
+    const refused = Array.from({ length: 200 }, () => assert.rejects(publish(), { code: 'group-full', status: 429 }));
+    await Promise.all([...refused, publish(true)]);
+    assert.ok(requests.length < 250, `${requests.length} requests`);
+  });
+
   for (const bytes of [10, 3000]) {
     test(`the tasks of a full group are added once and in order, with ${bytes} bytes each`, async (t) => {
       let losses = 2;

@@ -63,7 +63,8 @@ export class Producer {
         group,
         replace: replace || undefined,
       };
-      const result = await this.#enqueue(channel, { content, size, deadline, key });
+      const quota = replace ? undefined : `${group} ${token}`;
+      const result = await this.#enqueue(channel, { content, size, deadline, key, quota });
       const ignored = replace && !result.group ? 'replace' : at && result.at === undefined && 'at';
       if (ignored) throw errorOf({ message: `Published, but "${ignored}" was ignored.`, status: 501 }, true);
       return { cursor: result.cursor, clients: result.clients, ...(result.group && { group: result.group }) };
@@ -73,7 +74,7 @@ export class Producer {
     }
   }
 
-  /** @param {string} channel @param {{ content: Fields, key?: string, size: number, deadline: number }} fields @returns {Promise<Fields>} */
+  /** @param {string} channel @param {{ content: Fields, key?: string, quota?: string, size: number, deadline: number }} fields @returns {Promise<Fields>} */
   #enqueue(channel, fields) {
     return new Promise((resolve, reject) => {
       const subscription = this.#subscriptions.get(channel);
