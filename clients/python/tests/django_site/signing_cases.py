@@ -1,5 +1,6 @@
 """Which messages may run a function. tests/interop/test_django.py has the cases that need a server with schedules."""
 
+import django
 import pytest
 from django.core import signing
 from django.test import override_settings
@@ -7,6 +8,11 @@ from site_tasks import echo
 from support import tasks
 from wrs_client import Nack, Relay, RelayError
 from wrs_client.django.testing import run_tasks
+
+if django.VERSION >= (6, 0):
+    from django.tasks import default_task_backend
+else:
+    from django_tasks import default_task_backend
 
 RUN = {"due": 1798768800000}
 
@@ -42,7 +48,7 @@ def test_any_other_message_is_a_dead_letter_and_imports_nothing(
 
 
 def test_a_stored_schedule_starts_its_task_only_in_its_queue_and_reserves_its_name(server):
-    server.relay.schedule("nightly", "jobs:default", "@yearly")
+    default_task_backend.relay.schedule("nightly", "jobs:default", "@yearly")
     options = {"name": "nightly", "group": "schedule:nightly"}
     cursor = server.relay.publish("jobs:default", RUN, **options).cursor
     assert (run_tasks(), server.relay.result("jobs:default", cursor, 0)["due"]) == (1, RUN["due"] / 1000)

@@ -45,17 +45,17 @@ def _with_acks(body: dict[str, Any], acks: dict[str, Outcome]) -> dict[str, Any]
 
 
 def _with_delay(outcome: Outcome) -> Outcome:
-    """Replaces `at` with a delay by this machine's clock, which every server accepts."""
+    """Replaces `at` with a delay by this machine's clock."""
     return outcome._replace(at=None, delay=duration(retry_delay(seconds_until(outcome.at)))) if outcome.at else outcome
 
 
-def _fallback(outcome: Outcome) -> tuple[Outcome, str] | None:
+def _fallback(outcome: Outcome, status: int) -> tuple[Outcome, str] | None:
     """The next report to try after a refusal, and its consequence for the log."""
     if outcome.pause:
         return outcome._replace(pause=False), "its queue is not paused"
     if outcome.at:
         return _with_delay(outcome), "with a delay instead of `at`"
-    if outcome.delay and int(outcome.delay.removesuffix("ms")) > OLD_DELAY_DAYS_MAX * 86400 * 1000:
+    if status == 400 and outcome.delay and int(outcome.delay.removesuffix("ms")) > OLD_DELAY_DAYS_MAX * 86400 * 1000:
         return outcome._replace(delay=duration(OLD_DELAY_DAYS_MAX * 86400)), f"for only {OLD_DELAY_DAYS_MAX} days"
     return None
 
@@ -137,7 +137,7 @@ class Requests:
         try:
             response = await self._send("POST", self._path(lease, outcome.kind), body)
         except RelayError as error:
-            if not (_may_concern_option(error) and (fallback := _fallback(outcome))):
+            if not (_may_concern_option(error) and (fallback := _fallback(outcome, error.status))):
                 raise
             simpler, consequence = fallback
             await self._report(lease, cursor, simpler)
