@@ -49,7 +49,7 @@ impl Bounds {
     }
 
     fn have_passed(self, world: &World) -> bool {
-        // Permitted by docs/durability.md#durable-channels: the wall clock is that of a correct node, as the leader has last heard it.
+        // Permitted by docs/spec/queues.md#clocks: the wall clock is that of a correct node, as the leader has last heard it.
         let (now, late) = (world.now + SKEW_MS, world.clock_reports.delay_max);
         self.at <= now && self.delay_end <= now + late && self.lease_end <= world.now
     }
@@ -361,7 +361,7 @@ impl Run {
         self.world.heal();
     }
 
-    /// Continues from a backup of this age, on one node.
+    /// Continues from a backup or from the leader's files of this age, on one node.
     fn restore(&mut self, age_ms: u64, disables_schedules: bool) {
         // The backup must have exactly the confirmed writes.
         self.confirm();
@@ -370,9 +370,14 @@ impl Run {
         self.world.ids().into_iter().for_each(|id| self.world.crash(id, Trip::Kill));
         self.world.outside_responses.clear();
         self.world.run_for(age_ms);
+        let (files, founding) = (self.world.node(leader).disk.copy(), self.world.founding.unwrap());
+        let uses_files = self.world.rng.chance(50);
         let restored = restore(&mut self.world, |mut restore| {
             if disables_schedules {
                 restore.disable_schedules();
+            }
+            if uses_files {
+                return restore.copy_from(files, founding, RESTORED);
             }
             parts.iter().try_for_each(|rows| restore.add_rows(&rows.0))?;
             restore.finish(RESTORED)

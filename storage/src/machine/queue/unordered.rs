@@ -2,6 +2,7 @@
 //!
 //! The ready index is ordered by *rounds* instead of times. A group's ready tasks have consecutive rounds, from the one after the queue's
 //! current round on. A lease therefore takes the first rows of that index as usual, and its cost does not depend on the number of groups.
+//! Rounds are never rewritten, so the cancellation of a ready task does not move the later ones up.
 //!
 //! A ready or leased task has one of its group's `group_limit` *places*. An *exclusive* task, which was added as a replacement, also needs
 //! the group's one exclusive place. A task that is due and lacks a place is blocked. After every change, no blocked task could get one.
