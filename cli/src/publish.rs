@@ -34,9 +34,8 @@ pub(crate) const DELAY_MS_MAX: u64 = 366 * 86_400_000;
 /// The grammar of `pub`.
 pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "pub CHANNEL [MESSAGE… | -] [--binary] [--whole] [--http] [--json]",
-    about: "Publishes each MESSAGE, or else each line of standard input, and exits once all are accepted. Arguments \
-            after -- are messages. Waits up to two seconds for a subscriber, then warns. Uses HTTP if WebSockets are \
-            blocked. Alias: publish.",
+    about: "Publishes each MESSAGE, also after --, or else each input line. Exits once all are accepted. Waits two \
+            seconds for a subscriber, then warns. Alias: publish.",
     flags: &[
         flag("--binary", "", "publish binary messages; lines keep their line endings"),
         flag("--whole", "", "publish all of standard input as one message"),

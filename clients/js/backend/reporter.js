@@ -23,11 +23,14 @@ const mayConcernOption = ({ status, code, isUncertain }) =>
 const withDelay = ({ at, ...options }) =>
   at ? { ...options, delay: duration(retryDelay((Date.parse(at) - Date.now()) / 1000)) } : options;
 
-/** What to send after a refusal, and what the log then says. @param {Options} options @returns {[Options, string] | undefined} */
-function fallback(options) {
+/**
+ * What to send after a refusal, and what the log then says.
+ * @param {Options} options @param {number} status @returns {[Options, string] | undefined}
+ */
+function fallback(options, status) {
   if (options.pause) return [{ ...options, pause: undefined }, 'is released, but its queue is not paused'];
   if (options.at) return [withDelay(options), 'waits for a delay, because the server has refused "at"'];
-  if (parseInt(options.delay ?? '') > OLD_DELAY_MS_MAX) {
+  if (status === 400 && parseInt(options.delay ?? '') > OLD_DELAY_MS_MAX) {
     return [{ ...options, delay: `${OLD_DELAY_MS_MAX}ms` }, 'waits for only 30 days'];
   }
 }
@@ -55,7 +58,7 @@ export class Reporter {
       this.#confirm(task.cursor, options, data);
     } catch (caught) {
       const error = /** @type {RelayError} */ (caught);
-      const next = mayConcernOption(error) && fallback(options);
+      const next = mayConcernOption(error) && fallback(options, error.status);
       if (!next) throw error;
       await this.send(task, { action, options: next[0] });
       warn(`Task ${task.cursor} ${next[1]}: ${error.message}`);

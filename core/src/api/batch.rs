@@ -8,10 +8,10 @@ use serde_json::value::RawValue;
 use smallvec::SmallVec;
 use wrs_storage::protocol::Wait;
 
-use super::json_message::{JsonMessage, MessageFields, malformed, str_field, string_field};
+use super::json_message::{JsonMessage, MessageFields, str_field, string_field};
 use super::message_key::{KeyName, KeyParameters, MessageKey, digest, header_digest};
 use super::meta::{check_user, requested_meta, user_field};
-use super::problem::Problem;
+use super::problem::{Problem, malformed};
 use super::response::{put_json_text, put_message};
 use super::wait;
 use super::warnings::{Hint, Schema, Warnings};

@@ -8,9 +8,8 @@ use http::{HeaderMap, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
-use super::json_message::malformed;
 use super::post::WAIT_MAX;
-use super::problem::Problem;
+use super::problem::{Problem, malformed};
 use super::{ErrorBody, Response};
 use crate::base::error_code::ErrorCode;
 use crate::codec::frame::{CloseCode, Fault};

@@ -12,18 +12,13 @@ use wrs_storage::protocol::Wait;
 
 use super::check_name;
 use super::message_key::{KEY_CHARS_MAX, KeyName, MessageKey, resent_field};
-use super::problem::Problem;
+use super::problem::{Problem, malformed};
 use super::queue::{group_field, replace_field};
 use super::wait;
 use crate::base::error_code::ErrorCode;
 use crate::codec::json::unescape;
 use crate::codec::message::Kind;
 use crate::settings::Config;
-
-/// A 400 with the code `malformed`.
-pub(crate) fn malformed(detail: impl Into<Cow<'static, str>>) -> Problem {
-    Problem::bad_request(detail).coded(ErrorCode::Malformed)
-}
 
 /// For `#[serde(default, deserialize_with)]`: keeps `null` apart from a missing field.
 pub(crate) fn present<'de, D: Deserializer<'de>>(value: D) -> Result<Option<&'de RawValue>, D::Error> {

@@ -13,6 +13,7 @@ mod cors;
 pub(crate) mod create;
 mod cross_origin;
 mod denied;
+pub(crate) mod duration_field;
 mod error_body;
 pub(crate) mod feed;
 pub(crate) mod filters;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::problem::Problem;
+use super::problem::{Problem, malformed};
 use crate::base::duration;
 use crate::base::text::{self, is_same_name, shorten};
 use crate::codec::http::Query;
@@ -65,6 +65,20 @@ pub(super) fn read<T>(
 /// The error for a parameter whose value is not what is `allowed`.
 pub(super) fn invalid(name: &str, given: &str, allowed: &str) -> Problem {
     Problem::bad_request(format!("The parameter \"{name}\" is {:?}; it must be {allowed}.", shorten(given)))
+}
+
+pub(super) fn invalid_field(name: &str, allowed: &str) -> Problem {
+    malformed(format!("The field \"{name}\" must be {allowed}.")).public()
+}
+
+/// The value of an option that may be in the query or in the body.
+pub(super) fn either<T: PartialEq>(name: &str, parameter: Option<T>, field: Option<T>) -> Result<Option<T>, Problem> {
+    match (parameter, field) {
+        (Some(parameter), Some(field)) if parameter != field => {
+            Err(malformed(format!("The query and the body have different values for \"{name}\".")))
+        }
+        (parameter, field) => Ok(parameter.or(field)),
+    }
 }
 
 #[cfg(test)]

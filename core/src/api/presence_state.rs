@@ -5,8 +5,8 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::json_message::{malformed, string_field};
-use super::problem::Problem;
+use super::json_message::string_field;
+use super::problem::{Problem, malformed};
 use crate::base::error_code::ErrorCode;
 use crate::client_memory::Exhausted;
 use crate::model::presence_state::{STATE_BYTES_MAX, StateError, StateValue};

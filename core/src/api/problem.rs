@@ -51,6 +51,11 @@ pub struct Problem {
     pub(crate) is_first_sentence_fixed: bool,
 }
 
+/// A 400 with the code `malformed`.
+pub(crate) fn malformed(detail: impl Into<Cow<'static, str>>) -> Problem {
+    Problem::bad_request(detail).coded(ErrorCode::Malformed)
+}
+
 impl Problem {
     /// Whether a client may retry a request with this status, if need be with a new token.
     pub(crate) fn is_retried(status: StatusCode) -> bool {

@@ -9,19 +9,17 @@ use http::StatusCode;
 use serde_json::value::RawValue;
 use wrs_storage::protocol::{self as storage, Failure, Lease, ListPosition, Operation, TakeDetails, TaskList, Wait};
 
-use super::parameters::switch;
-use super::parameters::{invalid, read};
-use super::problem::Problem;
+use super::duration_field::{LEASE_FOR, PAUSE_FOR, WAIT};
+use super::parameters::{either, invalid_field, read, switch};
+use super::problem::{Problem, malformed};
 use super::warnings::Warnings;
 use super::{task_results, wait};
 use crate::base::cursor::{Cursor, LogId};
-use crate::base::duration::{self, DurationError};
 use crate::base::error_code::ErrorCode;
 use crate::base::name::{CHARACTERS, NAME_BYTES_MAX, explain_invalid};
 use crate::base::text;
 use crate::codec::http::Query;
 use crate::codec::members::{self, BodyFault};
-use crate::model::settings::LEASE_MS;
 
 /// The range of `prefetch` and `limit`.
 const COUNT: RangeInclusive<u64> = 1..=1_000;
@@ -43,76 +41,6 @@ const STATES: [(&str, TaskList); 5] = [
 const STATES_ALLOWED: &str = "ready, delayed, leased, blocked or dead";
 const LISTS_ALLOWED: &str = "ready, delayed, leased, blocked, dead or finished";
 
-/// A duration that clients give as a query parameter or as a JSON field.
-pub(crate) struct DurationField {
-    name: &'static str,
-    parse: fn(&str) -> Result<u64, DurationError>,
-    millis: RangeInclusive<u64>,
-    allowed: &'static str,
-}
-
-/// The longest delay or pause.
-pub(crate) const DELAY_MS_MAX: u64 = 366 * 86_400_000;
-/// How long a pause lasts.
-const PAUSE_FOR: DurationField = DurationField {
-    name: "for",
-    parse: duration::millis,
-    millis: 1..=DELAY_MS_MAX,
-    allowed: "a duration from \"1ms\" to \"366d\"",
-};
-/// How long a task waits before it is ready.
-pub(crate) const DELAY: DurationField = DurationField {
-    name: "delay",
-    parse: duration::millis,
-    millis: 0..=DELAY_MS_MAX,
-    allowed: "a duration from 0 to \"366d\"",
-};
-/// How long a lease lasts.
-pub(crate) const LEASE_FOR: DurationField = DurationField {
-    name: "for",
-    parse: duration::millis,
-    millis: LEASE_MS,
-    allowed: "a duration from \"1s\" to \"12h\"",
-};
-const WAIT: DurationField = DurationField {
-    name: "wait",
-    parse: duration::wait_millis,
-    millis: 0..=60_000,
-    allowed: "a duration from 0 to \"60s\"",
-};
-
-impl DurationField {
-    /// Returns the duration in milliseconds.
-    pub(crate) fn parse(&self, text: &str) -> Result<u64, DurationError> {
-        duration::within((self.parse)(text), &self.millis)
-    }
-
-    /// Reads the query parameter. An empty one counts as missing.
-    pub(crate) fn in_query(&self, query: Query<'_>) -> Result<Option<u64>, Problem> {
-        let given = query.first(self.name).unwrap_or_default();
-        let Some(given) = Some(text::value(&given)).filter(|given| !given.is_empty()) else { return Ok(None) };
-        self.parse(given).map(Some).map_err(|error| invalid(self.name, given, &error.expected(self.allowed)))
-    }
-
-    /// Reads the value of the field.
-    pub(crate) fn in_field(&self, value: Option<&str>) -> Result<Option<u64>, Problem> {
-        let millis = value.map(|value| self.parse(value)).transpose();
-        millis.map_err(|error| invalid_field(self.name, &error.expected(self.allowed)))
-    }
-
-    fn in_request(&self, query: Query<'_>, field: Option<String>) -> Result<Option<u64>, Problem> {
-        either(self.name, self.in_query(query)?, self.in_field(field.as_deref())?)
-    }
-}
-
-fn malformed(detail: String) -> Problem {
-    Problem::bad_request(detail).coded(ErrorCode::Malformed)
-}
-
-fn invalid_field(name: &str, allowed: &str) -> Problem {
-    malformed(format!("The field \"{name}\" must be {allowed}.")).public()
-}
-
 /// Reads options from a JSON object or a form. Some HTTP clients cannot send an empty POST, so any other body has no options.
 fn fields<const N: usize>(body: &[u8], names: [&'static str; N]) -> Result<[Option<String>; N], Problem> {
     match members::read(body, true, names) {
@@ -128,16 +56,6 @@ fn field<T>(
     parse: impl Fn(&str) -> Option<T>,
 ) -> Result<Option<T>, Problem> {
     value.map(|value| parse(&value).ok_or_else(|| invalid_field(name, allowed))).transpose()
-}
-
-/// The value of an option that may be in the query or in the body.
-fn either<T: PartialEq>(name: &str, parameter: Option<T>, field: Option<T>) -> Result<Option<T>, Problem> {
-    match (parameter, field) {
-        (Some(parameter), Some(field)) if parameter != field => {
-            Err(malformed(format!("The query and the body have different values for \"{name}\".")))
-        }
-        (parameter, field) => Ok(parameter.or(field)),
-    }
 }
 
 /// Reads a parameter. An empty one counts as missing.

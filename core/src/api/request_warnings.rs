@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
+use super::duration_field::DELAY;
 use super::operator::{self, OperatorCall};
 use super::parameters::switch;
 use super::problem::Problem;
-use super::queue::{DELAY, LeaseText, QueueAction};
+use super::queue::{LeaseText, QueueAction};
 use super::revocations::{self, RevocationCall};
 use super::route::{ChannelCall, Multiplexed, Route, ScheduleCall};
 use super::stream_timing::{HEARTBEAT_RANGE, RETRY_RANGE};

@@ -3,9 +3,8 @@
 use jiff::Timestamp;
 use wrs_storage::protocol::Wait;
 
-use super::json_message::malformed;
-use super::problem::Problem;
-use super::queue::{DELAY, DELAY_MS_MAX};
+use super::duration_field::{DELAY, DELAY_MS_MAX};
+use super::problem::{Problem, malformed};
 use crate::base::text::{self, shorten};
 use crate::codec::http::Query;
 

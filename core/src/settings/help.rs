@@ -38,10 +38,7 @@ pub fn help_of(program: &str) -> String {
     for (index, (flag, meaning)) in COMMON_FLAGS.into_iter().enumerate() {
         help_row(&mut out, (index == 0).then_some("flags:"), flag, meaning);
     }
-    out + &format!(
-        "\nTo get started, run \"{program} init\". \"{program} settings\" lists all flags,\n\
-         \"{program} COMMAND --help\" describes a command, and -V prints the version."
-    )
+    out + &format!("\nTo get started, run \"{program} init\". COMMAND --help describes a command.")
 }
 
 /// Appends a command or flag. One with a heading starts a new group.
@@ -110,7 +107,7 @@ mod tests {
         assert!(Subcommand::TABLE.iter().all(|(_, _, meaning)| text.contains(meaning)));
         assert!(text.contains("pub, publish") && text.contains("sub, subscribe"), "{text}");
         assert!(text.lines().count() < 48 && text.lines().all(|line| line.len() <= 80), "{text}");
-        assert!(text.contains("usage: wrs-glommio [serve]") && text.contains("wrs-glommio settings"), "{text}");
+        assert!(text.contains("usage: wrs-glommio [serve]") && text.contains("wrs-glommio init"), "{text}");
         assert!(!text.contains("wrs "), "{text}");
     }
 
@@ -121,7 +118,7 @@ mod tests {
             let group = text.split("\n\n").find_map(|group| group.strip_prefix(heading)).unwrap();
             group.lines().map(|line| line.trim_start().split([' ', ',']).next().unwrap()).collect()
         };
-        assert_eq!(names_in("queues:"), ["work", "tasks", "dead"]);
+        assert_eq!(names_in("queues:"), ["work", "tasks", "dead", "schedules"]);
         assert_eq!(names_in("messages:")[..2], ["pub", "sub"]);
         let listed = ["setup:", "channels:", "messages:", "queues:", "servers:"].map(names_in).concat();
         assert_eq!(listed, Subcommand::TABLE.iter().map(|(_, name, _)| *name).collect::<Vec<_>>());

@@ -223,7 +223,7 @@ fn help_and_version_are_printed() {
     scenario(|runtime| {
         let (code, out, err) = exit_of(*runtime, &["--help"]);
         assert_eq!((code, err.as_str()), (Some(0), ""));
-        assert!(out.lines().count() < 48 && out.contains("--config") && out.contains(" settings\" lists all"), "{out}");
+        assert!(out.lines().count() < 48 && out.contains("--config") && out.contains("list every setting"), "{out}");
         let (code, out, err) = exit_of(*runtime, &["settings"]);
         assert_eq!((code, err.as_str()), (Some(0), ""));
         for name in ["WRS_API_PORT", "--port-api", "8080", "WRS_AUTH_RESOURCES", "WRS_MAX_MESSAGE_SIZE", "WRS_DATA_DIR"]

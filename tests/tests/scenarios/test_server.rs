@@ -157,6 +157,24 @@ fn it_refuses_foreign_directories_and_leaves_nothing_after_an_error() {
 }
 
 #[test]
+fn its_reset_deletes_stored_schedules() {
+    scenario(|runtime| {
+        let (project, temporary) = (Scratch::new(), Scratch::new());
+        let config = project.path().join("wrs.toml");
+        fs::write(&config, r#"namespaces.jobs.pattern = "work-queue""#).unwrap();
+        let server = TestServer::start(&mut command(runtime, &temporary, &["--config", config.to_str().unwrap()]));
+        for _ in 0..2 {
+            for path in ["/schedules/a", "/schedules/b"] {
+                assert_eq!(server.request("PUT", path, r#"{"queue":"jobs:a","cron":"@daily"}"#).status, 201);
+            }
+            assert_eq!(server.request("DELETE", "/reset", "").status, 200);
+            assert_eq!(server.request("GET", "/schedules", "").json()["data"], json!([]));
+        }
+        server.close();
+    });
+}
+
+#[test]
 fn only_its_reset_lifts_revocations() {
     scenario(|runtime| {
         let temporary = Scratch::new();

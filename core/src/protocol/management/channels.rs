@@ -2,6 +2,7 @@
 
 use ::http::StatusCode;
 use bytes::BytesMut;
+use wrs_storage::protocol::{ScheduleChange, ScheduleQuery};
 
 use super::{Management, Pending};
 use crate::api;
@@ -23,6 +24,7 @@ use crate::model::channel::Channel;
 use crate::model::feed::{Feed, FeedKey};
 use crate::model::name::ChannelName;
 use crate::model::settings::{Context, PartialSettings, UpdateError};
+use crate::model::storage::{ScheduleRequest, StorageResponse};
 use crate::peer_message::Activity;
 use crate::protocol::io::Io;
 use crate::protocol::outcomes::CATALOGUE_FULL;
@@ -258,8 +260,35 @@ impl Management {
         Ok(())
     }
 
+    /// A test server first deletes its stored schedules, one at a time, so that their runs do not reach the next test.
     pub(in crate::protocol) fn reset(&mut self, io: &mut Io, stream: StreamId) -> Result<(), Problem> {
-        self.propose(io, stream, Pending::Reset, Command::Reset)
+        if !(io.cx.config.is_test_server && io.broker.has_storage()) {
+            return self.propose(io, stream, Pending::Reset, Command::Reset);
+        }
+        let first = ScheduleRequest::Query(ScheduleQuery::List { after: None, limit: 1 });
+        io.broker.schedule_request(&mut io.cx, self.wait(stream, Pending::Reset), first);
+        Ok(())
+    }
+
+    /// Handles the storage's response to a step of [`Management::reset`].
+    pub(super) fn reset_schedules(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        step: StorageResponse,
+    ) -> Result<(), Problem> {
+        match step {
+            StorageResponse::Failed(error) => Err(Problem::storage(error)),
+            StorageResponse::Schedules { mut schedules, .. } => {
+                let Some(stored) = schedules.pop() else {
+                    return self.propose(io, stream, Pending::Reset, Command::Reset);
+                };
+                let deletion = ScheduleRequest::Change(ScheduleChange::Delete(stored.definition.name));
+                io.broker.schedule_request(&mut io.cx, self.wait(stream, Pending::Reset), deletion);
+                Ok(())
+            }
+            _ => self.reset(io, stream),
+        }
     }
 
     /// Responds to a reset. A test server first lifts its revocations, one per change, so that they do not reach the next test.

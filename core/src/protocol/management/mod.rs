@@ -180,6 +180,11 @@ impl Adapter for Management {
             (Notification::Storage(response), Pending::Largest(ranking)) => {
                 self.on_sizes(io, stream, ranking, response)
             }
+            (Notification::Storage(response), Pending::Reset) => {
+                if let Err(problem) = self.reset_schedules(io, stream, response) {
+                    io.respond(stream, Err(problem));
+                }
+            }
             (Notification::StorageRecovered(result), _) => io.respond(stream, storage::recovered(result)),
             (Notification::Metrics(metrics), _) => {
                 let mut text = String::new();

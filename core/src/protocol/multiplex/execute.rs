@@ -13,8 +13,7 @@ use super::operation::{ChannelAction, ChannelOperation, Invalid, Operation, Pars
 use super::session::{Attempt, MayWait, Session, Stage};
 use super::unknown_fields::WARNINGS_MAX;
 use crate::api;
-use crate::api::json_message::malformed;
-use crate::api::problem::Problem;
+use crate::api::problem::{Problem, malformed};
 use crate::auth::grant::{Denied, Intent};
 use crate::auth::tokens::Permissions;
 use crate::base::allowance::is_overdue;

@@ -4,9 +4,9 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::unknown_fields;
-use crate::api::json_message::{JsonMessage, MessageFields, malformed, present, str_field, string_field};
+use crate::api::json_message::{JsonMessage, MessageFields, present, str_field, string_field};
 use crate::api::presence_state::read_value;
-use crate::api::problem::Problem;
+use crate::api::problem::{Problem, malformed};
 use crate::base::cursor::Since;
 use crate::base::text::shorten;
 use crate::model::name::ChannelRef;

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use super::operation::{Options, echo_channel, parse_since};
 use crate::api;
-use crate::api::json_message::malformed;
-use crate::api::problem::Problem;
+use crate::api::problem::{Problem, malformed};
 use crate::base::cursor::{Cursor, Since};
 use crate::codec::http::{FieldName, Fields, RequestHead, ascii};
 use crate::model::name::{ChannelRef, WILDCARD};

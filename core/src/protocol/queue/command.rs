@@ -4,7 +4,8 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use wrs_storage::protocol::Operation;
 
-use crate::api::queue::{LEASE_FOR, LeaseText, nack, release};
+use crate::api::duration_field::LEASE_FOR;
+use crate::api::queue::{LeaseText, nack, release};
 use crate::api::{task_results, wait};
 use crate::codec::message::Kind;
 

@@ -11,8 +11,7 @@ use serde_json::value::RawValue;
 use wrs_storage::protocol::{LastRun, RunState, ScheduleChange, ScheduleQuery, StoredSchedule, Written};
 
 use super::{CONFIRM_TIMEOUT, encode, not_confirmed, tag};
-use crate::api::json_message::malformed;
-use crate::api::problem::Problem;
+use crate::api::problem::{Problem, malformed};
 use crate::api::route::ScheduleCall;
 use crate::api::{Response, queue};
 use crate::base::boxed_map::BoxedMap;
@@ -134,12 +133,11 @@ impl Reading {
             return Ok(Reading::new(Shape::List, Vec::new(), Some(ScheduleQuery::List { after, limit })));
         };
 
-        let mut remaining = io.broker.schedules().iter().filter(|schedule| *schedule.name > *after);
-        let configured: Vec<_> = remaining.by_ref().take(limit as usize).cloned().collect();
-        let may_continue = remaining.next().is_some() || io.broker.catalogue().storage().has_format_7;
+        let remaining = io.broker.schedules().iter().filter(|schedule| *schedule.name > *after);
+        let configured: Vec<_> = remaining.take(limit as usize).cloned().collect();
         Ok(match (limit - configured.len() as u32, configured.last()) {
             (0, Some(last)) => {
-                let next = may_continue.then(|| format!("{AFTER_CONFIGURED}{}", last.name));
+                let next = Some(format!("{AFTER_CONFIGURED}{}", last.name));
                 Reading { next, ..Reading::new(Shape::List, configured, None) }
             }
             (limit, _) => Reading::new(Shape::List, configured, Some(ScheduleQuery::List { after: None, limit })),

@@ -99,11 +99,11 @@ fn a_time_needs_an_offset_and_a_queue_excludes_a_delay_and_reaches_366_days() {
 fn delays_follow_the_clock_but_backoffs_and_leases_do_not_and_a_ready_task_stays_ready() {
     let mut jobs = Jobs::new(json!({"backoff": "10m", "lease": "10m"}));
     jobs.add(&["backoff", "release", "nack", "leased"]);
+    jobs.ok("POST", "/messages?delay=3h", "delay");
     let tasks = jobs.lease("limit=4");
     for (task, action) in tasks.iter().zip(["nack", "release?delay=1h", "nack?delay=2h"]) {
         jobs.settle(task, action);
     }
-    jobs.ok("POST", "/messages?delay=3h", "delay");
     jobs.step_clock(4 * 3_600);
     jobs.step_clock(-30 * DAY.cast_signed());
     assert_eq!(jobs.counts(), [3, 1, 1, 0]);

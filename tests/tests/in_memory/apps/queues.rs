@@ -220,8 +220,9 @@ fn invalid_requests_are_refused_and_change_nothing() {
     let task = jobs.lease("").remove(0);
     let parameters = ["limit=0", "limit=1001", "limit=x", "wait=61s", "wait=-1", "for=999ms", "for=13h"];
     let mut targets = parameters.map(|query| format!("/leases?{query}")).to_vec();
-    targets.extend(["nack?delay=31d", "nack?dead=maybe", "extend?for=0"].map(|action| of(&task, action)));
-    targets.extend(["/messages?delay=31d", "/messages?delay=soon", "/leases/x/ack", "/dead/x/retry"].map(String::from));
+    targets.extend(["nack?delay=367d", "nack?dead=maybe", "extend?for=0"].map(|action| of(&task, action)));
+    targets
+        .extend(["/messages?delay=367d", "/messages?delay=soon", "/leases/x/ack", "/dead/x/retry"].map(String::from));
     for target in targets {
         assert_eq!(jobs.error("POST", &target), "400", "{target}");
     }
@@ -504,7 +505,7 @@ fn anything_but_a_command_closes_a_worker_and_fails_its_lease() {
         r#"{"ack":"LEASE","nack":"LEASE"}"#,
         r#"{"ack":"LEASE","delay":"1s"}"#,
         r#"{"ack":"LEASE","id":1}"#,
-        r#"{"nack":"LEASE","delay":"31d"}"#,
+        r#"{"nack":"LEASE","delay":"367d"}"#,
         r#"{"extend":"LEASE","for":1}"#,
     ];
     for (text, attempt) in invalid.into_iter().zip(1..) {

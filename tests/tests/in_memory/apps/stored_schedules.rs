@@ -56,7 +56,8 @@ fn a_schedule_is_put_repeated_edited_and_erased() {
     read["data"] = Value::Null;
     assert_eq!(jobs.schedule("PUT", "/digest:7", &read.to_string()).0, 200);
     pass(&mut jobs.app, 5);
-    assert_eq!((runs(&mut jobs), logged(&jobs.app, "schedule-missed")), (vec![due(5)], 1));
+    // Three runs are skipped, and the fourth is replaced.
+    assert_eq!((runs(&mut jobs), logged(&jobs.app, "schedule-missed")), (vec![due(5)], 2));
 
     assert_eq!(jobs.schedule("DELETE", "/digest:7", "").0, 200);
     pass(&mut jobs.app, 7);

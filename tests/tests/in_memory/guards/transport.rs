@@ -114,6 +114,7 @@ const OTHER_ROUTES: &[&str] = &[
     "/channels/{id}/pause",
     "/channels/{id}/resume",
     "/schedules",
+    "/schedules/{name}",
     "/cluster",
     "/cluster/join/{peer}",
     "/cluster/can-stop",

@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 use crate::api::grpc::{Method, missing_data};
-use crate::api::json_message::{JsonMessage, malformed};
-use crate::api::problem::Problem;
+use crate::api::json_message::JsonMessage;
+use crate::api::problem::{Problem, malformed};
 use crate::base::error_code::ErrorCode;
 use crate::codec::encoding::Encoding;
 use crate::codec::frame::{CloseCode, Fault};

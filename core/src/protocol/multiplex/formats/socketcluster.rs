@@ -9,8 +9,8 @@ use bytes::BytesMut;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
-use crate::api::json_message::{JsonMessage, malformed};
-use crate::api::problem::Problem;
+use crate::api::json_message::JsonMessage;
+use crate::api::problem::{Problem, malformed};
 use crate::auth::identity::Identity;
 use crate::base::cursor::Since;
 use crate::base::error_code::ErrorCode;

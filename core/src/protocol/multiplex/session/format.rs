@@ -8,8 +8,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::{Client, Session};
-use crate::api::json_message::malformed;
-use crate::api::problem::Problem;
+use crate::api::problem::{Problem, malformed};
 use crate::auth::identity::Identity;
 use crate::codec::encoding::Encoding;
 use crate::codec::frame::CloseCode;
