@@ -117,8 +117,9 @@ pub(super) struct Queue {
 pub(super) struct QueueSharing {
     /// Nothing is due on the wall clock before this time in milliseconds since 1970. It is 0 if nothing waits for that clock.
     pub(super) alarm: u64,
-    /// The [`Due`] at which the pause ends by itself, or 0.
-    paused_until: u64,
+    /// The latest [`Due`] of a timed pause on each of the two clocks, or 0. Which of them comes later depends on the steps of the wall
+    /// clock, so the pause lasts until both have passed.
+    pause_ends: [u64; 2],
     /// It never changes. See `queue/unordered`.
     pub(super) is_unordered: bool,
     /// In an unordered queue, the round of the last task that was leased.
@@ -129,12 +130,19 @@ pub(super) struct QueueSharing {
 }
 
 impl QueueSharing {
-    pub(super) fn paused_until(&self) -> Option<Due> {
-        (self.paused_until > 0).then_some(Due(self.paused_until))
+    /// It is empty unless the queue has a pause that ends by itself.
+    pub(super) fn pause_ends(&self) -> impl Iterator<Item = Due> + use<> {
+        self.pause_ends.into_iter().filter(|end| *end > 0).map(Due)
     }
 
-    pub(super) fn set_paused_until(&mut self, end: Option<Due>) {
-        self.paused_until = end.map_or(0, |Due(end)| end);
+    pub(super) fn add_pause_end(&mut self, end: Due) {
+        let [on_log_time, on_wall_clock] = &mut self.pause_ends;
+        let latest = if end.is_wall_time() { on_wall_clock } else { on_log_time };
+        *latest = end.0.max(*latest);
+    }
+
+    pub(super) fn clear_pause_ends(&mut self) {
+        self.pause_ends = [0; 2];
     }
 }
 

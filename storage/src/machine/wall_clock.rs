@@ -43,6 +43,10 @@ impl Due {
         Due(clock | time.min(Due::TIME_MAX))
     }
 
+    pub(super) fn is_wall_time(self) -> bool {
+        self.0 >= Due::WALL_TIME
+    }
+
     /// Returns the first value on the next clock.
     pub(super) fn next_clock(self) -> Option<Due> {
         [Due(Due::LOG_TIME), Due(Due::WALL_TIME)].into_iter().find(|first| *first > self)

@@ -506,3 +506,10 @@ fn timers_groups_and_stored_schedules_hold_through_faults() {
     let failed: Vec<u64> = seeds(if is_long() { 8 * SEEDS } else { SEEDS }).filter(fails).take(3).collect();
     assert_eq!(failed, [0; 0], "failed seeds");
 }
+
+/// A pause that began while the clock was in doubt once ended with an earlier pause, which had seemed to last longer.
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn a_pause_on_log_time_survives_a_step_of_the_wall_clock() {
+    run(910);
+}

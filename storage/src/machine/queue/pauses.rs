@@ -7,13 +7,14 @@ use crate::machine::wall_clock::Due;
 impl Queue {
     /// Pauses the queue until `end` or without one, unless it is already paused for longer.
     pub(in crate::machine) fn pause(&mut self, update: &mut Update, end: Option<Due>) {
-        let ends_at = |end: Option<Due>| end.map_or(i128::MAX, |end| update.wall_clock.log_time(end));
-        let is_paused = self.controls.throttle.is_paused();
-        if ends_at(end) > if is_paused { ends_at(self.sharing.paused_until()) } else { update.now.time.into() } {
-            self.controls.throttle.set_paused(true);
-            self.sharing.set_paused_until(end);
-            self.end_pause_if_due(update);
+        let is_unlimited = self.controls.throttle.is_paused() && self.sharing.pause_ends().next().is_none();
+        match end {
+            Some(end) if is_unlimited || update.is_due(end) => return,
+            Some(end) => self.sharing.add_pause_end(end),
+            None => self.sharing.clear_pause_ends(),
         }
+        self.controls.throttle.set_paused(true);
+        self.end_pause_if_due(update);
     }
 
     pub(in crate::machine) fn resume(&mut self, update: &Update) {
@@ -21,14 +22,14 @@ impl Queue {
             self.note_progress(update);
         }
         self.controls.throttle.set_paused(false);
-        self.sharing.set_paused_until(None);
+        self.sharing.clear_pause_ends();
     }
 
     /// Otherwise it makes the queue wake at the end of the pause.
     pub(super) fn end_pause_if_due(&mut self, update: &mut Update) {
-        match self.sharing.paused_until() {
-            Some(end) if update.is_due(end) => self.resume(update),
+        match self.sharing.pause_ends().find(|end| !update.is_due(*end)) {
             Some(end) => self.wake_when(update, end),
+            None if self.sharing.pause_ends().next().is_some() => self.resume(update),
             None => {}
         }
     }

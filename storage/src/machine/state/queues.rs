@@ -131,7 +131,7 @@ impl Machine {
         // A paused queue does not count as failing, because an operator has dealt with it. Nor does one with only dead letters.
         let is_working = !throttle.is_paused() && stats.counts.ready + stats.counts.delayed + stats.counts.leased > 0;
         let failing_ms = Some(if is_working { header.queue_tracking().failures.duration_ms(time) } else { 0 });
-        let paused_until = header.queue_sharing().paused_until().and_then(|end| match self.wall_clock.deadline(end) {
+        let pause_ends = header.queue_sharing().pause_ends().filter_map(|end| match self.wall_clock.deadline(end) {
             Deadline::Log(time) => self.wall_clock.at(time),
             Deadline::Wall(time) => Some(time),
         });
@@ -141,7 +141,7 @@ impl Machine {
             totals,
             stalled_ms,
             failing_ms,
-            paused_until,
+            paused_until: pause_ends.max(),
         })
     }
 

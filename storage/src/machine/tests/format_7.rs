@@ -210,6 +210,18 @@ fn a_pause_ends_by_itself_and_shortens_no_other() {
 }
 
 #[test]
+fn a_pause_outlasts_one_that_only_seems_longer_while_the_clock_is_in_doubt() {
+    let mut store = Store::in_format_7();
+    store.pause_for(5_000);
+    store.apply(Some(Command::SetClock(Some(ClockReading { offset: EPOCH, error_ms: None }))));
+    store.pause_for(999);
+    store.set_clock(EPOCH + HOUR_MS);
+    assert_eq!(store.pause(), (true, Some(EPOCH + HOUR_MS + 1_000)));
+    store.pass(1_000);
+    assert_eq!(store.pause(), (false, None));
+}
+
+#[test]
 fn stored_delays_keep_what_is_left_when_the_nodes_first_agree() {
     let mut store = Store::new();
     let queues = STEP_ROWS as u64 / 2;
