@@ -221,7 +221,13 @@ export class Relay {
     // Cancelling any other task activates a blocked one, which a worker could then lease.
     for (const state of ['blocked', 'delayed', 'ready']) {
       const path = `${channelPath(queue, 'tasks', 'all', 'cancel')}?state=${state}&group=${name}`;
-      count += (await this.#http.request('POST', path, undefined, { needs: 'data' })).data.count;
+      try {
+        count += (await this.#http.request('POST', path, undefined, { needs: 'data' })).data.count;
+      } catch (error) {
+        // A namespace's queue exists only after its first task.
+        if (error instanceof RelayError && error.code === 'no-channel') break;
+        throw error;
+      }
     }
     return count;
   }

@@ -347,6 +347,7 @@ describe('jobs', { timeout: 2 * PATIENCE_MS }, () => {
     await relay.request('POST', `/channels/${name}/leases`);
     for (const group of [undefined, null, '']) await assert.rejects(relay.cancelGroup(name, group), { status: 400 });
     assert.equal(await relay.cancelGroup(name, 'a+b'), 2);
+    assert.equal(await relay.cancelGroup('unused:queue', 'a+b'), 0);
     assert.deepEqual(await get().then(({ ready, blocked, leased }) => [ready, blocked, leased]), [1, 0, 1]);
   });
 

@@ -105,6 +105,7 @@ def test_cancelling_a_group_leaves_running_tasks_and_other_groups(wrs: Server, k
     with pytest.raises(RelayError):
         call(kind, wrs, "cancel_group", queue, "")
     assert call(kind, wrs, "cancel_group", queue, 7) == 3
+    assert call(kind, wrs, "cancel_group", "unused:queue", 7) == 0
     assert (tasks(wrs, queue), channel(wrs, queue)["blocked"]) == ([("ready", 0), ("ready", 0), ("leased", 1)], 0)
 
 

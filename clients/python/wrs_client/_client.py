@@ -185,7 +185,13 @@ class Client:
         # Cancelling any other task activates a blocked one, which a worker could then lease.
         for state in ("blocked", "delayed", "ready"):
             query = urlencode({"state": state, "group": group})
-            count += (await self._http.request("POST", f"{path}?{query}", needs="data"))["data"]["count"]
+            try:
+                count += (await self._http.request("POST", f"{path}?{query}", needs="data"))["data"]["count"]
+            except RelayError as error:
+                # A namespace's queue exists only after its first task.
+                if error.code != "no-channel":
+                    raise
+                break
         return count
 
     async def pause(self, queue: str, seconds: float | None = None) -> None:

@@ -289,7 +289,10 @@ impl Warnings {
                 warnings.check_count(query, "limit", 1..=operator::ROWS_MAX as u64);
             }
             Route::Schedules(ScheduleCall::List) => warnings.check_query(query, &Schema::of(&["limit", "after"]))?,
-            Route::Schedules(ScheduleCall::Put(_)) => warnings.check_query(query, &Schema::of(&[]))?,
+            Route::Schedules(ScheduleCall::Put(_)) => {
+                let hints = &[("queue cron timezone tz data", Hint::Sentence("Set it in the JSON body."))];
+                warnings.check_query(query, &Schema { hints, ..Schema::of(&[]) })?
+            }
             Route::RecoverStorage => warnings.check_query(query, &Schema::of(&["discardData"]))?,
             Route::Queue(call) => {
                 let schema = match call.action {

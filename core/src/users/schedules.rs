@@ -48,18 +48,26 @@ impl Schedule {
         }
         let node = Node::root(body)?;
         // A client may send back what it has read.
-        let [queue, cron, zone, data, ..] = node.fields([
+        let [queue, cron, zone, data, own_name, disabled, ..] = node.fields([
             "queue",
             "cron",
             "timezone",
             "data",
             "name",
+            "disabled",
             "next",
             "last",
             "lastState",
             "source",
-            "disabled",
         ])?;
+        if let Some(own_name) = own_name.filter(|own_name| own_name.text() != name) {
+            return Err(own_name.expected("the name in the path"));
+        }
+        if let Some(disabled) = disabled.filter(|disabled| disabled.json() != "false") {
+            return Err(
+                disabled.error("cannot be set; remove it to enable the schedule, or delete the schedule to stop it")
+            );
+        }
         // The text is kept, because a value would round large numbers.
         let data = data.and_then(Node::non_null).map(|data| data.json().to_owned());
         Schedule::new(name, &node, [queue, cron, zone], data, namespaces, config)

@@ -209,6 +209,21 @@ impl WallClock {
         }
     }
 
+    /// Orders the waits of all clocks by their end.
+    pub(super) fn order(&self, due: Due) -> (i128, Due) {
+        (self.log_time(due), due)
+    }
+
+    /// Searches the clock that starts at `first` for the first value that follows `other` in that order.
+    pub(super) fn first_after(&self, first: Due, other: Due) -> Due {
+        let (mut low, mut high) = (first.0, first.0 + Due::TIME_MAX + 1);
+        while low < high {
+            let middle = low.midpoint(high);
+            if self.order(Due(middle)) > self.order(other) { high = middle } else { low = middle + 1 }
+        }
+        Due(low)
+    }
+
     pub(super) fn is_due(&self, due: Due, now: u64) -> bool {
         self.log_time(due) <= now.into()
     }

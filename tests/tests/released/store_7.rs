@@ -19,7 +19,7 @@ const NAMESPACES: &str = r#"WRS_NAMESPACES={"jobs":{"pattern":"work-queue","queu
 const QUEUE: &str = "/channels/jobs:o!27brien";
 
 fn settings() -> Vec<&'static str> {
-    [&SETTINGS[..2], &["WRS_AUTH_RESOURCES=DELETE:/reset", "WRS_ESCAPES=true", NAMESPACES]].concat()
+    [&SETTINGS[..], &["WRS_ESCAPES=true"]].concat()
 }
 
 #[test]
@@ -51,7 +51,8 @@ fn write(folder: &Path, name: &str, stops: bool) -> Value {
     let directory = folder.join("data").join(name);
     std::fs::create_dir_all(&directory).unwrap();
     let data_dir = format!("WRS_DATA_DIR={}", directory.display());
-    let server = RUNTIME.start(&[&settings()[..], &[&data_dir, "WRS_NODE_SNAPSHOT_LENGTH=100"]].concat());
+    let own = ["WRS_AUTH_RESOURCES=manage", "WRS_ESCAPES=true", NAMESPACES, &data_dir, "WRS_NODE_SNAPSHOT_LENGTH=100"];
+    let server = RUNTIME.start(&[&SETTINGS[..2], &own].concat());
     until("the node is ready", || (server.get("/readyz").status == 200).then_some(()));
     let post = |rest: &str, body: &str| call(&server, "POST", &format!("{QUEUE}/{rest}"), None, body);
     post("messages?group=org!3Aacme&replace=true&delay=365d", "timer");

@@ -7,7 +7,6 @@ import functools
 import math
 import time
 from collections.abc import Iterable, Mapping
-from datetime import datetime, timezone
 from typing import Any
 
 from django.core import checks
@@ -120,14 +119,14 @@ class Backend(BaseTaskBackend):
             run_after=run_after,
             nonce=get_random_string(NONCE_LENGTH),
         )
-        relay, channel, at = self._caller_relay, CHANNEL_PREFIX + task.queue_name, _due(task)
+        relay, channel, delay = self._caller_relay, CHANNEL_PREFIX + task.queue_name, _delay(task)
         if transactions := _transactions.open_transactions():
             _transactions.check_token(relay, channel)
-        # A commit can only make a task ready, so a deferred task waits for its own time instead.
-        is_held = at is None and any(map(_transactions.will_commit, transactions))
+        # A commit can only make a task ready, so a deferred task keeps its own delay.
+        is_held = delay is None and any(map(_transactions.will_commit, transactions))
         hold = _transactions.HOLD_SECONDS if is_held else None
         held_until = hold and time.monotonic() + hold
-        cursor = relay.publish(channel, invocation.sign(), name=invocation.name, delay=hold, at=at).cursor
+        cursor = relay.publish(channel, invocation.sign(), name=invocation.name, delay=hold or delay).cursor
         result = new_result(task, self.alias, invocation, cursor)
         if transactions and cursor:
             pending = _transactions.PendingTask(relay, channel, cursor, held_until)
@@ -194,10 +193,11 @@ def _check_runnable(task: "Task[..., Any]") -> None:
         raise InvalidTask(f"A worker cannot import the task: {error}") from error
 
 
-def _due(task: "Task[..., Any]") -> datetime | None:
-    if task.run_after is None or (seconds := task.run_after.timestamp() - time.time()) <= 0:
+def _delay(task: "Task[..., Any]") -> float | None:
+    """A delay is on the wall clock too. Unlike `at`, it also works during a rolling upgrade from 0.10."""
+    if task.run_after is None:
         return None
+    seconds = math.ceil((task.run_after.timestamp() - time.time()) * 1000) / 1000
     if seconds > SECONDS_MAX:
         raise InvalidTask(f"run_after can be at most {SECONDS_MAX // 86400} days in the future.")
-    # Without USE_TZ, it is a naive local time.
-    return task.run_after.astimezone(timezone.utc)
+    return seconds if seconds > 0 else None

@@ -15,6 +15,7 @@ use wrs_storage::protocol::{
 use super::tag;
 use crate::api::problem::Problem;
 use crate::base::boxed_map::BoxedMap;
+use crate::base::error_code::ErrorCode;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
 use crate::broker::bus::interface::{Key, Notification};
@@ -217,7 +218,10 @@ impl Progress {
         self.retry_at = io.cx.now + RETRY_INTERVAL;
         if self.refused.replace(offer).is_none() {
             let (schedule, channel) = (self.schedule.name.clone(), self.schedule.queue.to_string());
-            io.cx.report(Event::ScheduleRefused { schedule, channel, reason: problem.detail.to_string() });
+            // `groupSize` does not apply to runs.
+            let is_behind = problem.code == Some(ErrorCode::GroupFull);
+            let reason = if is_behind { "An earlier run still waits for a retry." } else { &problem.detail };
+            io.cx.report(Event::ScheduleRefused { schedule, channel, reason: reason.to_owned() });
         }
         let Some(revision) = self.revision else { return };
         let now = io.broker.millis();

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::rows::{GroupId, TaskState, state_key};
+use super::unordered;
 use super::waiting::TaskParts;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Table};
@@ -28,7 +29,13 @@ fn change(update: &mut Update, state: &TaskState, difference: i64) -> Result<()>
 impl Queue {
     /// Returns whether the groups have room for the `count` tasks of an append. Those that replace a task need none.
     pub(super) fn groups_have_room(&self, update: &Update, parts: TaskParts, count: usize) -> Result<bool> {
-        let Some(size_max) = self.sharing.group_size.filter(|_| !parts.is_run) else { return Ok(true) };
+        if parts.is_run {
+            // In an unordered queue, a run that waits for a retry does not block the next one, so failing runs would pile up.
+            let group = parts.expand().next().and_then(|(group, _)| group).filter(|_| self.sharing.is_unordered);
+            let row = group.map(|group| unordered::GroupRow::read(update.map, update.channel, GroupId::of(group)));
+            return Ok(!row.transpose()?.is_some_and(|row| row.has_waiting_task()));
+        }
+        let Some(size_max) = self.sharing.group_size else { return Ok(true) };
         let mut added = BTreeMap::<&str, u64>::new();
         // The identity that each group's next task would replace, once this append has changed it.
         let mut replaceable = BTreeMap::new();

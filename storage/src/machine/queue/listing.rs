@@ -107,6 +107,23 @@ impl TaskReader<'_> {
         Ok(rows::first(self.map, &range, limit)?.into_iter().map(listed).collect())
     }
 
+    /// Like [`TaskReader::index`], but merges the ranges that the delayed index has for its clocks.
+    fn delayed_by_time(&self, selection: Selection, after: Option<ListPosition>, limit: usize) -> Result<Vec<Listed>> {
+        let due_of = |ListPosition([due, ..]): ListPosition| Due(due);
+        let mut rows = Vec::new();
+        for first in std::iter::successors(Some(Due(0)), |due| due.next_clock()) {
+            let is_on_clock = |position: ListPosition| due_of(position).next_clock() == first.next_clock();
+            let from = after.filter(|after| is_on_clock(*after)).or_else(|| {
+                let Due(start) = after.map_or(first, |after| self.clock.first_after(first, due_of(after)));
+                start.checked_sub(1).map(|due| ListPosition([due, u64::MAX, 0]))
+            });
+            rows.extend(self.index(selection, from, limit)?.into_iter().filter(|row| is_on_clock(row.position)));
+        }
+        rows.sort_by_key(|row| self.clock.order(due_of(row.position)));
+        rows.truncate(limit);
+        Ok(rows)
+    }
+
     /// Returns the part of an index's range that can have tasks of a group. That is one row if the group is just a timer, so cancelling
     /// it does not examine all others.
     fn narrow(&self, range: Range<Key>, list: TaskList, group: GroupId) -> Result<Option<Range<Key>>> {
@@ -246,7 +263,11 @@ impl TaskReader<'_> {
         }
         let examined_max = if selection.group.is_some() { step_rows() } else { limit };
         let (mut tasks, mut bytes, mut last) = (Vec::new(), 0, after);
-        for (examined, row) in self.index(selection, after, examined_max + 1)?.into_iter().enumerate() {
+        let rows = match selection.list {
+            TaskList::Delayed if self.clock.has_format_7() => self.delayed_by_time(selection, after, examined_max + 1),
+            _ => self.index(selection, after, examined_max + 1),
+        };
+        for (examined, row) in rows?.into_iter().enumerate() {
             if examined == examined_max {
                 return Ok((tasks, last));
             }

@@ -47,8 +47,7 @@ impl GroupRow {
 
     fn write(&self, update: &mut Update, group: GroupId) -> Result<()> {
         let key = key(update.channel, group);
-        let tasks = self.ready + self.leased + self.delayed + self.blocked_ordinary + self.blocked_exclusive;
-        if tasks == 0 { update.map.remove(&key) } else { update.put(&key, self) }
+        if self.leased > 0 || self.has_waiting_task() { update.put(&key, self) } else { update.map.remove(&key) }
     }
 
     /// Returns the number of its tasks that are ready, leased or delayed, as `list` says.
@@ -58,6 +57,10 @@ impl GroupRow {
             TaskList::Leased => self.leased,
             _ => self.delayed,
         }
+    }
+
+    pub(super) fn has_waiting_task(&self) -> bool {
+        self.ready + self.delayed + self.blocked_ordinary + self.blocked_exclusive > 0
     }
 
     fn counter(&mut self, position: Position, is_exclusive: bool) -> Option<&mut u64> {

@@ -111,6 +111,33 @@ fn delays_follow_the_clock_but_backoffs_and_leases_do_not_and_a_ready_task_stays
 }
 
 #[test]
+fn delays_and_backoffs_are_listed_by_their_end_on_every_page() {
+    let mut jobs = Jobs::new(json!({"backoff": "10m"}));
+    let fail = |jobs: &mut Jobs, data| {
+        jobs.add(&[data]);
+        let task = jobs.lease("").remove(0);
+        jobs.settle(&task, "nack");
+        jobs.app.wait(Duration::from_secs(60));
+    };
+    // The first backoff is from before format 7.
+    for data in ["b", "c", "e"] {
+        fail(&mut jobs, data);
+    }
+    for (delay, data) in [("1h", "f"), ("1m", "a"), ("510s", "d")] {
+        jobs.ok("POST", &format!("/messages?delay={delay}"), data);
+    }
+    for limit in [1, 2, 4, 100] {
+        let (mut listed, mut after) = (String::new(), Some(String::new()));
+        while let Some(position) = after {
+            let page = jobs.ok("GET", &format!("/tasks?state=delayed&limit={limit}&after={position}"), "");
+            listed.extend(page["data"].as_array().unwrap().iter().map(|task| task["data"].as_str().unwrap()));
+            after = page["next"].as_str().map(str::to_owned);
+        }
+        assert_eq!(listed, "abcdef", "{limit}");
+    }
+}
+
+#[test]
 fn a_new_time_moves_a_timer_in_both_directions_also_after_a_lease_and_its_group_cancels_it() {
     for is_ordered in [true, false] {
         let mut jobs = Jobs::new(json!({"ordered": is_ordered, "size": 1, "groupSize": 1}));

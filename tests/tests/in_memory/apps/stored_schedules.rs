@@ -78,6 +78,9 @@ fn a_mistake_is_named_and_a_name_of_the_file_is_refused() {
         ("a", r#"{"queue":"jobs:a","cron":"@daily","tz":"UTC"}"#, "unknown field"),
         ("a", r#"{"queue":"jobs:a","cron":"@daily","timezone":"Berlin"}"#, "time zone"),
         ("a", r#"{"queue":"room:1","cron":"@daily"}"#, "namespace of work queues"),
+        ("a", r#"{"queue":"jobs:a","cron":"@daily","name":"b"}"#, "name in the path"),
+        ("a", r#"{"queue":"jobs:a","cron":"@daily","disabled":true}"#, "remove it to enable"),
+        ("a?timezone=UTC", r#"{"queue":"jobs:a","cron":"@daily"}"#, "in the JSON body"),
         ("a%20b", r#"{"queue":"jobs:a","cron":"@daily"}"#, "invalid name"),
     ] {
         let (status, problem) = jobs.schedule("PUT", &format!("/{name}"), definition);

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::app::{API_TOKEN, App, body};
 use super::queues::{Jobs, texts};
+use super::schedules::{due, logged, pass, runs};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -27,6 +28,23 @@ fn unordered_groups_take_turns_and_a_retry_blocks_nothing() {
     jobs.add_lines("group=tiny", 1);
     assert_eq!(jobs.counts(), [403, 100, 0, 0]);
     assert_eq!(texts(&jobs.lease("limit=7"), "group"), ["large", "small", "tiny", "large", "small", "large", "large"]);
+}
+
+#[test]
+fn the_failing_runs_of_a_schedule_do_not_pile_up_in_an_unordered_queue() {
+    let mut jobs = named(&json!({"ordered": false, "backoff": "15m"}));
+    jobs.app.request("PUT", "/schedules/tick", API_TOKEN, "", r#"{"queue":"jobs:a","cron":"* * * * *"}"#);
+    jobs.app.wait(3 * SECOND);
+    for minute in 0..5 {
+        pass(&mut jobs.app, minute);
+        for task in jobs.lease("limit=9") {
+            jobs.settle(&task, "nack");
+        }
+    }
+    assert_eq!((jobs.counts(), logged(&jobs.app, "schedule-missed")), ([0, 1, 0, 0], 3));
+    jobs.ok("POST", "/tasks/all/cancel?state=delayed", "");
+    jobs.app.wait(10 * SECOND);
+    assert_eq!(runs(&mut jobs), [due(4)]);
 }
 
 #[test]

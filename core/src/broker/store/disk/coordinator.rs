@@ -234,6 +234,8 @@ impl Coordinator {
             _ if self.is_proposing => return,
             Some(founding) => StorageCommand::Found(founding),
             None if self.has_format_7 && !bus.catalogue.storage().has_format_7 && bus.all_support(FORMAT_7_SINCE) => {
+                let message = "The storage now has format 7, which version 0.10 cannot read.".to_owned();
+                bus.out.log(Event::StorageInfo { message });
                 StorageCommand::Format7Used
             }
             None => match self.tombstones.take_purged() {

@@ -158,7 +158,7 @@ impl<W, Q: Boxable> Session<W, Q> {
     }
 
     /// Asks for storage format 7 before all later writes, if every node supports it. There is no way back to the previous release from
-    /// that format, so only a delay or a new feature asks for it.
+    /// that format, so only a new feature or a task that waits for its delay or backoff asks for it.
     pub(super) fn use_format_7(&mut self, bus: &mut Bus) {
         if !self.uses_format_7 && bus.all_support(FORMAT_7_SINCE) {
             self.uses_format_7 = true;
