@@ -90,6 +90,24 @@ fn a_timer_keeps_its_time_through_restarts_a_failover_and_a_restore_needs_cc() {
 }
 
 #[test]
+fn the_configuration_takes_a_stored_schedule_over() {
+    scenario(|runtime| {
+        let data = Scratch::new();
+        let directory = format!("WRS_DATA_DIR={}", data.path().display());
+        let start = |more: &[&str]| runtime.start(&[&SETTINGS[..], &[&directory], more].concat());
+        let server = start(&[]);
+        assert_eq!(schedule(&server, "PUT", r#"{"queue":"jobs:b","cron":"@yearly"}"#).0, 201);
+        drop(server);
+        let server = start(&[r#"WRS_SCHEDULES={"digest":{"queue":"jobs:b","cron":"@monthly"}}"#]);
+        until("it is logged", || server.log().iter().any(|line| line.contains("schedule-taken-over")).then_some(()));
+        let shown = schedule(&server, "GET", "").1;
+        assert_eq!(json!([shown["source"], shown["cron"]]), json!(["file", "@monthly"]));
+        drop(server);
+        assert_eq!(schedule(&start(&[]), "GET", "").0, 404);
+    });
+}
+
+#[test]
 #[ignore = "needs an idle machine: scripts/test-long load"]
 fn a_timer_is_at_most_a_second_late_after_restarts_a_failover_and_a_restore_load_test() {
     scenario(|runtime| {

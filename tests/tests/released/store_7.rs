@@ -59,11 +59,11 @@ fn write(folder: &Path, name: &str, stops: bool) -> Value {
     post("messages?group=org!3Aacme", "first");
     post("messages?group=other", "second");
     post("pause?for=365d", "");
-    let definition = json!({"queue": "jobs:digest", "cron": "0 0 29 2 *", "timezone": "Asia/Tokyo", "data": [1]});
+    let definition = json!({"queue": "jobs:o!27brien", "cron": "0 0 29 2 *", "timezone": "Asia/Tokyo", "data": [1]});
     call(&server, "PUT", "/schedules/digest", None, &definition.to_string());
     for _ in 0..if stops { 60 } else { 0 } {
-        call(&server, "PUT", "/channels/deleted", None, r#"{"pattern":"work-queue"}"#);
-        call(&server, "DELETE", "/channels/deleted", None, "");
+        call(&server, "PUT", "/channels/jobs:deleted", None, "{}");
+        call(&server, "DELETE", "/channels/jobs:deleted", None, "");
     }
     let get = |rest: &str| call(&server, "GET", &format!("{QUEUE}{rest}"), None, "")["data"].take();
     let contents =
@@ -90,7 +90,8 @@ fn holds(server: &Server, wanted: &Value) {
     let is_due = wanted["due"].as_u64().unwrap() <= UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
     let expected = &["first", "second", "timer"][..2 + usize::from(is_due)];
     until("the tasks are ready", || {
-        let mut ready: Vec<String> = tasks("ready").iter().map(|task| text(&task["data"])).collect();
+        let mut ready: Vec<String> =
+            tasks("ready").iter().filter(|task| task["name"] != "digest").map(|task| text(&task["data"])).collect();
         ready.sort();
         (ready == expected).then_some(())
     });
