@@ -2,7 +2,7 @@
 #![cfg(target_os = "linux")]
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -174,9 +174,12 @@ fn delayed_tasks_are_neither_early_nor_lost_in_a_rolling_upgrade_needs_released(
         call(cluster.node(0).port, "POST", "/messages?delay=1h", "stored by the release");
         await_voters(&cluster, 3);
         let stored_due = now_ms() + HOUR * 1_000;
-        let (ports, is_upgraded) = ([0, 1, 2].map(|index| cluster.node(index).port), &AtomicBool::new(false));
+        // A node gets a new port at each start, and has 0 while it restarts.
+        let ports = [0, 1, 2].map(|index| AtomicU16::new(cluster.node(index).port));
+        let is_upgraded = &AtomicBool::new(false);
         let post = |number: usize, rest: &str, body: &str| {
-            attempt(ports[number % 3], "POST", &target(rest), body).filter(|response| response.status == 200)
+            let port = Some(ports[number % 3].load(Ordering::Relaxed)).filter(|port| *port > 0)?;
+            attempt(port, "POST", &target(rest), body).filter(|response| response.status == 200)
         };
         thread::scope(|scope| {
             // Each task holds the time before which it must not run.
@@ -194,9 +197,12 @@ fn delayed_tasks_are_neither_early_nor_lost_in_a_rolling_upgrade_needs_released(
                     waiting.is_empty().then_some(())
                 });
             });
-            for index in 0..3 {
+            for (index, port) in ports.iter().enumerate() {
+                thread::sleep(Duration::from_secs(1));
                 cluster.run_as(index, *runtime);
+                port.store(0, Ordering::Relaxed);
                 restart(&mut cluster, index);
+                port.store(cluster.node(index).port, Ordering::Relaxed);
                 let later = format!("/messages?at={}", rfc_3339(Duration::from_millis(stored_due)));
                 for rest in [&*later, "/pause?for=1s"].into_iter().filter(|_| index < 2) {
                     assert_eq!(cluster.node(index).send("POST", &target(rest), &[], "x").status, 503, "{rest}");
@@ -212,7 +218,8 @@ fn delayed_tasks_are_neither_early_nor_lost_in_a_rolling_upgrade_needs_released(
         let leader = storage_leader(&cluster);
         restart(&mut cluster, leader);
         assert_eq!(due_times(cluster.node(0))["stored by the release"], due, "it is on the wall clock now");
-        assert_eq!(queue(cluster.node(0))["dead"], 0);
+        let shown = queue(cluster.node(0));
+        assert!(shown["dead"] == 0 && shown["totals"]["succeeded"].as_u64() > Some(20), "{shown}");
     });
 }
 
