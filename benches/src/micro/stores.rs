@@ -44,6 +44,10 @@ pub const CASES: &[Case] = &[
     Case { turns: 10, ..case("POST /messages 200 B, durable, 64 publishers", PUBLISHERS, 16.0, durable_package_posts) },
     case("POST /messages 200 B to 2 subscribers", 1, 16.0, live_package_post),
     Case { turns: 2, ..case("POST /messages 200 B to 500 new channels", NEW_CHANNELS, 26.0, new_channels) },
+    Case {
+        turns: 2,
+        ..case("POST /messages 200 B to 500 new channels, and their expiry", NEW_CHANNELS, 36.0, expiring_channels)
+    },
     case("publish 200 B, durable, as wrs.js, 16 per read", PIPELINED, 8.0, || as_wrs_js(true, 1)),
     case("publish 200 B, durable, as wrs.js, 16 channels per read", PIPELINED, 14.0, || as_wrs_js(true, PIPELINED)),
     case("publish 200 B, durable, as wrs.js without keys, 16 per read", PIPELINED, 8.0, || as_wrs_js(false, 1)),
@@ -100,12 +104,13 @@ fn reply(call: &Call, last: &mut i64) -> Reply {
 
 impl Rig {
     /// Starts a node with the channel `room:1`, whose namespace has the setting `store`. `live:*` has no history, and
-    /// `device:*` keeps latest values in memory.
+    /// `device:*` keeps latest values in memory. The channels `inbox:*` expire after a minute.
     fn start(store: &str) -> Result<Self, Failure> {
         let room = json!({"pattern": "pub-sub", "history": {"size": 100}, store: true, "maxMessageRate": -1});
         let live = json!({"pattern": "pub-sub", "maxMessageRate": -1});
         let device = json!({"pattern": "pub-sub", "history": {"size": 1}, "wildcards": true, "maxMessageRate": -1});
-        let namespaces = json!({"room": room, "device": device, "live": live}).to_string();
+        let inbox = json!({"pattern": "pub-sub", "history": {"size": 100, "ttl": "30s"}, "timeout": "1m"});
+        let namespaces = json!({"room": room, "device": device, "live": live, "inbox": inbox}).to_string();
         let place = if store == "shared" { ("WRS_ENGINE", "redis://engine") } else { ("WRS_DATA_DIR", "data") };
         let auth = [("WRS_AUTH", "true"), ("WRS_AUTH_TOKEN", API_TOKEN), ("WRS_AUTH_RESOURCES", "manage")];
         let variables = auth.into_iter().chain([place, ("WRS_NAMESPACES", &namespaces), ("WRS_JWT_SECRET", API_TOKEN)]);
@@ -317,6 +322,26 @@ fn new_channels() -> Result<Turn, Failure> {
         turn();
     }
     Ok(Box::new(turn))
+}
+
+/// Every turn uses the same names, and counts the messages that are the first of their history.
+fn expiring_channels() -> Result<Turn, Failure> {
+    let mut rig = Rig::start("durable")?;
+    let channels: Vec<_> = (0..NEW_CHANNELS).map(|user| format!("inbox:u{}", user * 7_919)).collect();
+    let body = json!({"messages": [{"data": message(), "channels": channels}]}).to_string();
+    let request = backend::request("POST", "/messages", Some(API_TOKEN), &body);
+    Ok(Box::new(move || {
+        let conn = rig.node.open(0);
+        rig.node.record();
+        rig.node.turn(conn, &request);
+        rig.wait();
+        let created = String::from_utf8_lossy(&rig.node.take_recording()).matches(r#"-1","#).count() as u64;
+        for _ in 0..2 {
+            rig.node.advance(Duration::from_secs(31));
+            rig.wait();
+        }
+        created
+    }))
 }
 
 /// Connects like `wrs.js`, and returns the frames of one read.

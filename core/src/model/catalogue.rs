@@ -270,21 +270,21 @@ impl Catalogue {
 
     fn create(&mut self, now: Time, number: u64, id: ChannelId, channel: &Channel, limits: CreationLimits) -> Outcome {
         let name = channel.name.as_ref();
-        if self.channels.contains_key(&id) || name.is_some_and(|name| self.find(name.as_str()).is_some()) {
+        if self.channels.contains_key(&id) {
             return Outcome::Taken;
         }
-        if !self.feeds.has_room_for(channel) {
-            return Outcome::Full;
-        }
-        if let Some(name) = name {
-            if self.namespace_len(name.namespace()) >= limits.total
+        let is_at_limit = |name: &ChannelName| {
+            self.namespace_len(name.namespace()) >= limits.total
                 || channel
                     .creator
                     .is_some_and(|creator| self.created_by(name.namespace(), creator) >= limits.per_creator)
-            {
-                return Outcome::Full;
-            }
-            self.names.insert(name, id, channel.creator);
+        };
+        if !self.feeds.has_room_for(channel) || name.is_some_and(is_at_limit) {
+            let is_taken = name.is_some_and(|name| self.find(name.as_str()).is_some());
+            return if is_taken { Outcome::Taken } else { Outcome::Full };
+        }
+        if name.is_some_and(|name| !self.names.insert(name, id, channel.creator)) {
+            return Outcome::Taken;
         }
         if let Some(storage) = &channel.storage {
             self.durable.insert(id, storage.key);

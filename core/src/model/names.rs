@@ -44,13 +44,17 @@ impl Names {
         names.take_while(move |(name, _)| name.as_str().starts_with(&prefix)).map(|(name, id)| (name, *id))
     }
 
-    pub(super) fn insert(&mut self, name: &ChannelName, id: ChannelId, creator: Option<NonZeroU64>) {
+    /// Returns false, and changes nothing, if the name is in use. That is rare, so a new name costs only one search.
+    pub(super) fn insert(&mut self, name: &ChannelName, id: ChannelId, creator: Option<NonZeroU64>) -> bool {
+        if let Some(previous) = self.ids.insert(name.clone(), id) {
+            self.ids.insert(name.clone(), previous);
+            return false;
+        }
         if let Some(creator) = creator {
             self.created.insert((creator, name.namespace().into()), self.created_by(name.namespace(), creator) + 1);
         }
-        let previous = self.ids.insert(name.clone(), id);
-        debug_assert!(previous.is_none(), "{name} is in use");
         self.counts.insert(name.namespace().into(), self.count(name.namespace()) + 1);
+        true
     }
 
     pub(super) fn remove(&mut self, name: &ChannelName, creator: Option<NonZeroU64>) {

@@ -51,7 +51,6 @@ pub(crate) use replication::{ClusterReplication, ReportedLogs, ShardReplication}
 use usage::{Footprint, Usage, Victim};
 
 use crate::base::id::ChannelId;
-use crate::base::time::Time;
 
 /// The value of `HistoryLog::idle_in` for a primary that has nothing in progress, and whose state is freed after a delay.
 const LINGERING: u32 = u32::MAX;
@@ -132,6 +131,12 @@ impl Histories {
         self.idle_primaries += 1;
     }
 
+    /// Makes a new log that of an idle primary, which serves as soon as the log is inserted. No other shard may need a copy.
+    pub(crate) fn as_idle_primary(&self, mut log: HistoryLog) -> HistoryLog {
+        log.idle_in = self.generation;
+        log
+    }
+
     pub(crate) fn end_lingering(&mut self, channel: ChannelId) {
         if let Some(log) = self.logs.get_mut(&channel).filter(|log| log.idle_in == LINGERING) {
             log.idle_in = 0;
@@ -203,6 +208,7 @@ impl Histories {
     /// Inserts a complete log, replacing any existing one.
     pub(crate) fn insert(&mut self, channel: ChannelId, log: HistoryLog) {
         let footprint = log.footprint();
+        self.idle_primaries += usize::from(log.idle_in == self.generation);
         if let Some(replaced) = self.logs.insert(channel, log) {
             self.on_removed(channel, &replaced);
         }
@@ -279,7 +285,7 @@ impl Histories {
     }
 
     /// Returns the committed offset. A replica does not track it and may evict any message.
-    fn committed(&self, channel: ChannelId) -> u64 {
+    pub(crate) fn committed(&self, channel: ChannelId) -> u64 {
         self.primaries.get(&channel).map_or(u64::MAX, |primary| primary.committed)
     }
 
@@ -295,15 +301,6 @@ impl Histories {
             self.change(channel, |_| ());
         }
     }
-
-    /// Removes a history's expired messages. Returns when the next one expires.
-    pub(crate) fn expire(&mut self, channel: ChannelId, ttl_ms: u64, now: Time) -> Option<Time> {
-        let committed = self.committed(channel);
-        self.change(channel, |log| {
-            log.expire(ttl_ms, now, committed);
-            log.oldest().map(|published| published + std::time::Duration::from_millis(ttl_ms))
-        })?
-    }
 }
 
 #[cfg(test)]
@@ -314,6 +311,7 @@ mod tests {
     use crate::base::cursor::LogId;
     use crate::base::id::ClientId;
     use crate::base::id::{NodeSession, ShardId};
+    use crate::base::time::Time;
     use crate::codec::frame::{self, OpCode};
 
     #[test]

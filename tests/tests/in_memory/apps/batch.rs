@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::app::{API_TOKEN, App, body};
@@ -233,4 +234,50 @@ fn an_oversized_body_counts_towards_the_limit_that_refused_it() {
         app.request("POST", target, API_TOKEN, "", &"x".repeat(9 << 20));
         assert_eq!(app.metric(&format!("wrs_limits_reached_total{{limit=\"{limit}\"}}")), count, "{target}");
     }
+}
+
+/// Publishes the messages in one request or pair by pair. Returns each pair's result without the random log id, and each history.
+fn results_and_histories(messages: &[Vec<String>], limit: usize, is_batch: bool) -> (Vec<Value>, Vec<Value>) {
+    let namespaces = json!({
+        "log": {"pattern": "pub-sub", "history": {"size": 1000}},
+        "few": {"pattern": "pub-sub", "history": {"size": 1000}, "maxChannels": limit},
+    });
+    let mut app = App::start(&namespaces, &[]);
+    let entries = messages.iter().enumerate().map(|(data, channels)| json!({"channels": channels, "data": data}));
+    let pairs = messages.iter().enumerate().flat_map(|(data, channels)| {
+        channels.iter().map(move |channel| json!([{"channels": [channel], "data": data}]))
+    });
+    let requests: Vec<Value> = if is_batch { vec![entries.collect()] } else { pairs.collect() };
+    let mut results = Vec::new();
+    for request in requests {
+        for result in publish(&mut app, API_TOKEN, "", &request)["data"].as_array().unwrap() {
+            let offset = result["cursor"].as_str().and_then(|cursor| cursor.rsplit('-').next());
+            results.push(json!([result["channel"], result["status"], result["code"], offset]));
+        }
+    }
+    let published = results.iter().filter(|result| result[1] == 200).filter_map(|result| result[0].as_str());
+    let names: std::collections::BTreeSet<&str> = published.collect();
+    let histories = names.into_iter().map(|name| column(&history(&mut app, name), "data")).collect();
+    (results, histories)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn a_batch_equals_its_pairs_in_sequence(
+        messages in proptest::collection::vec(proptest::collection::vec("(log|few|few|absent):[a-f]", 1..6), 1..5),
+        limit in 1usize..5,
+    ) {
+        prop_assert_eq!(results_and_histories(&messages, limit, true), results_and_histories(&messages, limit, false));
+    }
+}
+
+/// More names than a shard proposes at once, in the reverse of their alphabetical order.
+#[test]
+fn the_first_names_of_a_large_batch_get_the_last_places_of_a_namespace() {
+    let names: Vec<String> = (100..700).rev().map(|number| format!("few:{number}")).collect();
+    let (results, _) = results_and_histories(&[names], 400, true);
+    let statuses: Vec<_> = results.iter().map(|result| result[1].as_u64().unwrap()).collect();
+    assert_eq!(statuses, [[200; 400].as_slice(), &[503; 200]].concat());
 }

@@ -1,6 +1,8 @@
 //! Rebalances in-memory histories after a node has joined or left, which starts a new *epoch*. Each history's log moves to its new primary
 //! and replica in chunks (*pieces*), and all other copies are dropped. Only then does the primary *serve* requests.
 
+use std::collections::BTreeMap;
+
 use super::Memory;
 use super::consumers::has_consumers;
 use crate::base::cursor::LogId;
@@ -41,25 +43,37 @@ impl Memory {
         };
 
         let logs = self.shard.log_ends(channel);
+        let Some(&source) = logs.keys().next() else {
+            self.start_empty(bus, channel, replica);
+            return true;
+        };
+
         let count = logs.len();
-        let source = logs.keys().next().copied();
         let has_log = logs.contains_key(&here) && self.log(channel).is_some();
         self.histories.primaries.insert(channel, PrimaryState::new(replica, logs));
-        match source {
-            Some(to) if !has_log => bus.send(LinkMessage::Fetch { to, primary: here, channel, epoch: bus.epoch() }),
-            Some(_) => self.replicate(bus, channel),
-            None => {
-                // The history may have been lost. With a new id, its old cursors cannot match the new log.
-                let log_id = LogId::of_bits(bus.env.random.bits());
-                self.insert_log(bus, channel, HistoryLog::new(log_id));
-                self.replicate(bus, channel);
-            }
+        if has_log {
+            self.replicate(bus, channel);
+        } else {
+            bus.send(LinkMessage::Fetch { to: source, primary: here, channel, epoch: bus.epoch() });
         }
-
-        if count > 0 && self.committed(channel).is_none() {
+        if self.committed(channel).is_none() {
             self.shard.wait_for(channel, count);
         }
         true
+    }
+
+    /// Starts a history for which no shard has reported a log, so that there is nothing to fetch or to drop.
+    fn start_empty(&mut self, bus: &mut Bus, channel: ChannelId, replica: Option<ShardAddr>) {
+        // The history may have been lost. With a new id, its old cursors cannot match the new log.
+        let log = HistoryLog::new(LogId::of_bits(bus.env.random.bits()));
+        if replica.is_some() {
+            // The replica must know the log's id before a reader does, or a failover would look like a loss.
+            self.insert_log(bus, channel, log);
+            self.histories.primaries.insert(channel, PrimaryState::new(replica, BTreeMap::new()));
+            return self.replicate(bus, channel);
+        }
+        self.insert_log(bus, channel, self.histories.as_idle_primary(log));
+        self.on_served(bus, channel);
     }
 
     /// Gives the replica a copy of the primary's log. Any surviving log will do, because each contains all committed messages.
@@ -124,10 +138,7 @@ impl Memory {
         primary.copied = last;
         let requests = std::mem::take(&mut primary.waiting);
         self.histories.set_readers_woken(channel, false);
-        self.finish_move(bus, channel);
-        if has_consumers(bus, channel) {
-            bus.report_store(StoreEvent::MayDeliver(channel));
-        }
+        self.on_served(bus, channel);
         for request in requests {
             match request {
                 LinkMessage::Put { epoch, put, .. } => self.append(bus, channel, epoch, put),
@@ -138,6 +149,13 @@ impl Memory {
             }
         }
         self.free_if_idle(bus, channel);
+    }
+
+    fn on_served(&mut self, bus: &mut Bus, channel: ChannelId) {
+        self.finish_move(bus, channel);
+        if has_consumers(bus, channel) {
+            bus.report_store(StoreEvent::MayDeliver(channel));
+        }
     }
 
     pub(in crate::broker::store) fn send_log(&mut self, bus: &mut Bus, to: ShardAddr, channel: ChannelId) {

@@ -57,43 +57,36 @@ impl Memory {
         }
     }
 
-    fn expire(&mut self, bus: &mut Bus, channel: ChannelId) {
-        let now = bus.now;
-        let next_message =
-            self.histories.expire(channel, bus.retention(channel).map_or(0, |limits| limits.ttl_ms), now);
-        // Unconfirmed batches are sent again when an epoch opens or resumes, and wait until the primary serves.
-        let is_served =
-            self.histories.primaries.get(&channel).is_none_or(|primary| primary.is_open() && primary.open.is_empty());
-        let is_stable = is_served && bus.router.may_decide(now);
-        let stable_since = if is_stable { self.shard.opened().max(bus.last_outage()) } else { now };
-        self.histories.change(channel, |log| {
-            log.timer = None;
-            log.keep_senders(stable_since);
-            log.expire_senders(now);
-        });
-        let is_blocked = next_message.is_some_and(|at| at <= now);
-        self.arm_expiry(bus, channel, if is_blocked { now + RETRY_EXPIRY_AFTER } else { now });
-        self.record_usage(bus);
-    }
-
-    /// At the primary: applies the limits of the channel and of the node. Returns whether trimming continues in a later iteration.
-    pub(super) fn trim(&mut self, bus: &mut Bus, channel: ChannelId) -> bool {
-        let Some(limits) = bus.retention(channel) else { return false };
-        let committed = self.histories.primaries.get(&channel).map_or(u64::MAX, |primary| primary.committed);
-        let continues =
-            self.histories.change(channel, |log| trim_log(bus, channel, log, limits, committed)) == Some(true);
+    /// At the primary: applies the limits of the channel and of the node.
+    pub(super) fn trim(&mut self, bus: &mut Bus, channel: ChannelId) {
+        let Some(limits) = bus.retention(channel) else { return };
+        let committed = self.histories.committed(channel);
+        self.histories.change(channel, |log| trim_log(bus, channel, log, limits, committed));
         self.evict(bus);
-        continues
     }
 
     /// A history's timer has fired, or its limits have changed.
     pub(in crate::broker::store) fn apply_limits(&mut self, bus: &mut Bus, channel: ChannelId) {
-        let Some(log) = self.histories.logs.get_mut(&channel) else { return };
-        bus.set_timer(&mut log.timer, Timer::Store(StoreTimer::Retention(channel)), None);
-        let is_primary = self.histories.primaries.contains_key(&channel) || self.histories.idle_log(channel).is_some();
-        if !(is_primary && self.trim(bus, channel)) {
-            self.expire(bus, channel);
-        }
+        let (now, limits, committed) = (bus.now, bus.retention(channel), self.histories.committed(channel));
+        let primary = self.histories.primaries.get(&channel);
+        let is_primary = primary.is_some() || self.histories.idle_log(channel).is_some();
+        // Unconfirmed batches are sent again when an epoch opens or resumes, and wait until the primary serves.
+        let is_served = primary.is_none_or(|primary| primary.is_open() && primary.open.is_empty());
+        let is_stable = is_served && bus.router.may_decide(now);
+        let stable_since = if is_stable { self.shard.opened().max(bus.last_outage()) } else { now };
+        self.histories.change(channel, |log| {
+            bus.set_timer(&mut log.timer, Timer::Store(StoreTimer::Retention(channel)), None);
+            if limits.is_some_and(|limits| is_primary && trim_log(bus, channel, log, limits, committed)) {
+                return;
+            }
+            let ttl_ms = limits.map_or(0, |limits| limits.ttl_ms);
+            log.expire(ttl_ms, now, committed);
+            log.keep_senders(stable_since);
+            log.expire_senders(now);
+            let is_blocked = log.oldest().is_some_and(|born| born + Duration::from_millis(ttl_ms) <= now);
+            arm_log_expiry(bus, channel, log, limits, if is_blocked { now + RETRY_EXPIRY_AFTER } else { now });
+        });
+        if is_primary { self.evict(bus) } else { self.record_usage(bus) }
     }
 
     /// Evicts what exceeds this shard's limit.
