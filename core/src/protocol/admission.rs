@@ -176,9 +176,7 @@ impl From<Rejection> for Problem {
                 "Too many new subscriptions are waiting on this node (wrs_subscriptions_waiting). Retry later.",
                 RETRY_AFTER,
             ),
-            Rejection::RelayOverloaded => {
-                Problem::unavailable("Too many requests for shared channels are waiting on this relay. Retry later.", RETRY_AFTER)
-            }
+            Rejection::Engine(error) => Problem::storage(error),
             Rejection::Unavailable => {
                 Problem::unavailable("The channel is temporarily unavailable. Retry later.", RETRY_AFTER)
             }

@@ -165,6 +165,8 @@ pub(super) fn serve(
     }
     if !creates || request.is_head() {
         opener = opener.without_creation();
+    } else if matches!(call, ChannelCall::Read | ChannelCall::Events | ChannelCall::Stream | ChannelCall::Publish) {
+        opener = opener.before_read_or_append();
     }
     open(io, parked, request, &name, opener).map(|()| None)
 }

@@ -12,7 +12,7 @@ use super::clients::ClientDetails;
 use super::eviction::turn_away;
 use super::io::{AdapterTimer, Io};
 use super::page_cache::PageKey;
-use super::request::{HttpRequest, channel, not_serving, owner_unreachable, wall_clock};
+use super::request::{HttpRequest, channel, not_serving, store_unreachable, wall_clock};
 use super::tasks::Task;
 use crate::api::problem::Problem;
 use crate::api::{Excerpt, RETRY_AFTER, ReadHistory, Response};
@@ -218,7 +218,7 @@ impl Polls {
             )
             .with_evicted(since.evicted_before(at))
             .keep_page_size(limit)),
-            (Source::History { .. }, None) => Err(owner_unreachable()),
+            (Source::History { .. }, None) => Err(store_unreachable(io.broker, channel)),
             (Source::Queue { .. }, _) => Ok(no_messages()),
         };
         io.complete(conn, response);

@@ -30,6 +30,7 @@ use crate::codec::http::{FieldName, Fields, Query, RequestHead, ascii};
 use crate::codec::meta::{MessageMeta, MetaRef};
 use crate::context::Cx;
 use crate::model::channel::Channel;
+use crate::model::storage::StorageError;
 use crate::settings::{Config, Secret};
 use crate::transport::http1::StreamId;
 use crate::users::Principal;
@@ -378,7 +379,11 @@ pub(super) fn not_serving(broker: &Broker) -> Problem {
     Problem::unavailable(detail, RETRY_AFTER)
 }
 
-pub(super) fn owner_unreachable() -> Problem {
+/// The error for a request to a channel's store that has timed out.
+pub(super) fn store_unreachable(broker: &Broker, channel: ChannelId) -> Problem {
+    if broker.is_in_engine(channel) {
+        return Problem::storage(StorageError::EngineUnavailable);
+    }
     Problem::unavailable("The node that owns this channel is unreachable. Retry later.", RETRY_AFTER)
 }
 

@@ -14,8 +14,8 @@ use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
 use super::outcomes::add_warnings;
 use super::request::{
-    HttpRequest, authorize, change_unconfirmed, channel, check_disk, is_queue, needs_upgrade, owner_unreachable,
-    require_api_token, shutting_down, wall_clock,
+    HttpRequest, authorize, change_unconfirmed, channel, check_disk, is_queue, needs_upgrade, require_api_token,
+    shutting_down, store_unreachable, wall_clock,
 };
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
@@ -391,7 +391,7 @@ impl Adapter for WebhookApi {
             Stage::State if !matches!(pending.call, HookCall::List | HookCall::Get(_)) => pending.response(io, &[]),
             Stage::Challenge(..) => Err(Problem::not_confirmed("the endpoint did not respond")),
             Stage::Commit => Err(change_unconfirmed()),
-            Stage::Position | Stage::State => Err(owner_unreachable()),
+            Stage::Position | Stage::State => Err(store_unreachable(io.broker, pending.grant.channel())),
         };
         io.complete(pending.conn, response);
     }

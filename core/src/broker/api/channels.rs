@@ -62,6 +62,11 @@ impl Broker {
         store::check_tokens(self.catalogue(), channel)
     }
 
+    /// Whether a channel's requests wait for the engine, and not for a node.
+    pub(crate) fn is_in_engine(&self, channel: ChannelId) -> bool {
+        store::is_in_engine(self.catalogue(), channel)
+    }
+
     /// Whether an unconfirmed message may still be stored after this node has left its cluster.
     pub(crate) fn outlives_node(&self, channel: ChannelId) -> bool {
         store::outlives_node(self.catalogue(), channel)

@@ -76,7 +76,7 @@ impl Broker {
 
     /// Why a pending subscription has not been admitted in time. Call this before [`Broker::cancel`].
     pub(crate) fn cause_of_timeout(&self, key: Key) -> Rejection {
-        self.clients.subscriptions.cause_of_timeout(key)
+        self.clients.subscriptions.cause_of_timeout(self.catalogue(), key)
     }
 
     /// Gives up a pending subscription, or a query of presence or occupancy. No notification follows.

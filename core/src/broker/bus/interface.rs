@@ -35,7 +35,7 @@ use crate::model::occupancy::OccupancyPage;
 use crate::model::operator::{Operation, Refused, Standing};
 use crate::model::presence::{PresenceChange, PresencePage};
 use crate::model::refusal::PublishError;
-use crate::model::storage::StorageResponse;
+use crate::model::storage::{StorageError, StorageResponse};
 use crate::peer_message::ephemeral::{CacheMiss, EphemeralBroadcast, EphemeralUnicast};
 use crate::peer_message::operator::OperatorMessage;
 use crate::peer_message::relay::Responses;
@@ -202,8 +202,8 @@ pub(crate) enum Rejection {
     Unavailable,
     /// The subscription has timed out in the queue that paces new subscriptions (`entrance`).
     EntranceFull,
-    /// The read of its first page has waited behind too many other requests.
-    RelayOverloaded,
+    /// The engine is unavailable, or the read of the first page has waited behind too many other requests.
+    Engine(StorageError),
 }
 
 /// Messages that were published together.

@@ -9,9 +9,10 @@
 //!
 //! If the store (Redis) decides which channels exist, it is asked first. The entry of an existing channel needs no right to create, and
 //! counts towards no quota. Where no quota applies, the same call creates an absent channel. Otherwise the store creates it after the
-//! catalogue has accepted the entry, so that a refused request leaves nothing behind.
+//! catalogue has accepted the entry, so that a refused request leaves nothing behind. A read or an append creates an absent channel too,
+//! so a request that continues with one skips the call that would create it.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -56,17 +57,19 @@ pub(crate) struct Opener {
     account: Option<Account>,
     address: Option<IpAddr>,
     is_patient: bool,
+    reads_or_appends: bool,
 }
 
 impl Opener {
     /// The node itself, for a name in its settings. No quota applies.
-    pub(crate) const NODE: Opener = Opener { may_create: true, account: None, address: None, is_patient: false };
+    pub(crate) const NODE: Opener =
+        Opener { may_create: true, account: None, address: None, is_patient: false, reads_or_appends: false };
 
     /// A client whose rights on the name have been checked.
     pub(crate) fn client(namespaces: &Namespaces, principal: &Principal, name: &ChannelName, from: IpAddr) -> Self {
         let account = principal.account(from);
         let address = account.as_ref().map(|_| from);
-        Opener { may_create: may_create(namespaces, principal, name), account, address, is_patient: false }
+        Opener { may_create: may_create(namespaces, principal, name), account, address, ..Opener::NODE }
     }
 
     /// A request for a new channel, which counts only towards the rate of its address.
@@ -82,6 +85,11 @@ impl Opener {
     /// For one of many subscriptions of a connection. It waits behind other requests, for up to [`PATIENT_WAIT_MAX`].
     pub(crate) fn patient(self) -> Self {
         Opener { is_patient: true, ..self }
+    }
+
+    /// For a request that reads the channel's history or appends to it next.
+    pub(crate) fn before_read_or_append(self) -> Self {
+        Opener { reads_or_appends: true, ..self }
     }
 
     pub(crate) fn may_create(&self) -> bool {
@@ -111,8 +119,8 @@ enum InStore {
     Absent,
     /// The channel was absent, and the catalogue has accepted its entry since.
     Admitted,
-    /// The store needs no further request, and only the catalogue's entry remains to be created. A store without room for empty channels
-    /// creates the channel with its first message.
+    /// The store needs no further request, and only the catalogue's entry remains to be created. The channel may still be absent there,
+    /// until it is read or, in a store without room for empty channels, until its first message.
     Settled {
         is_created: bool,
     },
@@ -126,6 +134,8 @@ struct Waiter {
 
 #[derive(Debug)]
 struct Pending {
+    /// Orders the names with equal times by their arrival.
+    serial: u64,
     waiters: Vec<Waiter>,
     /// The requests that have arrived after the store was asked. The channel may have been created in between, so they start again after
     /// a refusal.
@@ -142,12 +152,13 @@ struct Pending {
 #[derive(Debug)]
 pub(in crate::broker) struct Openings {
     pending: KeyedMap<ChannelName, Pending>,
-    queued: BTreeSet<(Time, ChannelName)>,
+    last_serial: u64,
+    queued: BTreeMap<(Time, u64), ChannelName>,
     /// The requests that the store has, by their numbers. The store limits them.
     asked: BoxedMap<u64, ChannelName>,
     proposals: usize,
-    unconfirmed: BTreeSet<(u64, ChannelName)>,
-    timeouts: BTreeSet<(Time, ChannelName)>,
+    unconfirmed: BTreeMap<(u64, u64), ChannelName>,
+    timeouts: BTreeMap<(Time, u64), ChannelName>,
     /// When a name last became usable, or the store last had a result.
     progress: Time,
     /// The results that are not reported yet.
@@ -201,11 +212,12 @@ impl Openings {
     pub(in crate::broker) fn new(hash_key: &HashKey) -> Self {
         Openings {
             pending: KeyedMap::new(hash_key),
-            queued: BTreeSet::new(),
+            last_serial: 0,
+            queued: BTreeMap::new(),
             asked: BoxedMap::new(),
             proposals: 0,
-            unconfirmed: BTreeSet::new(),
-            timeouts: BTreeSet::new(),
+            unconfirmed: BTreeMap::new(),
+            timeouts: BTreeMap::new(),
             progress: Time::ZERO,
             results: VecDeque::new(),
             just_opened: BTreeSet::new(),
@@ -224,15 +236,19 @@ impl Openings {
         let deadline = bus.now + if opener.is_patient { PATIENT_WAIT_MAX } else { WAIT_MAX };
         let waiter = Waiter { tag, opener };
         if let Some(pending) = self.pending.get_mut(name) {
-            if deadline < pending.deadline && self.queued.remove(&(pending.deadline, name.clone())) {
-                self.queued.insert((deadline, name.clone()));
+            if deadline < pending.deadline
+                && let Some(name) = self.queued.remove(&(pending.deadline, pending.serial))
+            {
+                self.queued.insert((deadline, pending.serial), name);
             }
             pending.deadline = pending.deadline.min(deadline);
             let is_late = pending.in_store != InStore::Unknown || matches!(pending.stage, Stage::Asked { .. });
             return if is_late { pending.late.push(waiter) } else { pending.waiters.push(waiter) };
         }
-        let timeout = bus.now + WAIT_MAX;
+        self.last_serial += 1;
+        let (serial, timeout) = (self.last_serial, bus.now + WAIT_MAX);
         let pending = Pending {
+            serial,
             waiters: vec![waiter],
             late: Vec::new(),
             stage: Stage::Queued,
@@ -242,9 +258,11 @@ impl Openings {
             timeout,
         };
         self.pending.insert(name.clone(), pending);
-        self.timeouts.insert((timeout, name.clone()));
-        if !self.follow_catalogue(bus, name) {
-            self.queued.insert((deadline, name.clone()));
+        self.timeouts.insert((timeout, serial), name.clone());
+        // A name with an entry must not wait behind creations. If nothing waits, the next step looks it up.
+        let is_next = self.queued.is_empty() && self.proposals < PROPOSALS_MAX;
+        if is_next || !self.follow_catalogue(bus, name, bus.catalogue.find(name.as_str())) {
+            self.queued.insert((deadline, serial), name.clone());
         }
     }
 
@@ -280,7 +298,7 @@ impl Openings {
     ) {
         self.proposals -= 1;
         let is_waiting = self.pending.get(name).is_some_and(|pending| pending.stage == Stage::Proposed);
-        if !is_waiting || self.follow_catalogue(bus, name) {
+        if !is_waiting || self.follow_catalogue(bus, name, bus.catalogue.find(name.as_str())) {
             return;
         }
         let has_attempts = self.pending.get(name).is_some_and(|pending| pending.attempts < ATTEMPTS_MAX);
@@ -296,7 +314,7 @@ impl Openings {
 
     /// Every live node has applied the changes up to this number.
     pub(in crate::broker) fn on_confirmed(&mut self, number: u64) {
-        while self.unconfirmed.first().is_some_and(|(created, _)| *created <= number)
+        while self.unconfirmed.first_key_value().is_some_and(|((created, _), _)| *created <= number)
             && let Some((_, name)) = self.unconfirmed.pop_first()
         {
             if let Some(Stage::Unconfirmed(_, id)) = self.pending.get(&name).map(|pending| pending.stage) {
@@ -316,15 +334,16 @@ impl Openings {
         let now = bus.now;
         self.timer = None;
         while self.allowance.is_left(now)
-            && let Some((_, name)) = self.timeouts.first().filter(|(timeout, _)| *timeout <= now).cloned()
+            && let Some((_, name)) = self.timeouts.first_key_value().filter(|((timeout, _), _)| *timeout <= now)
         {
+            let name = name.clone();
             self.allowance.spend(now, 0);
             let is_progressing = now.since(self.progress) < WAIT_MAX;
             match self.pending.get_mut(&name).filter(|pending| is_progressing && now < pending.deadline) {
                 Some(pending) => {
-                    self.timeouts.remove(&(pending.timeout, name.clone()));
+                    self.timeouts.remove(&(pending.timeout, pending.serial));
                     pending.timeout = pending.deadline.min(now + WAIT_MAX);
-                    self.timeouts.insert((pending.timeout, name));
+                    self.timeouts.insert((pending.timeout, pending.serial), name);
                 }
                 None => {
                     let error = match self.pending.get(&name).map(|pending| pending.stage) {
@@ -361,7 +380,7 @@ impl Openings {
         if self.results.is_empty() {
             self.results.shrink_to(16);
         }
-        let deadline = self.timeouts.first().map(|(timeout, _)| *timeout);
+        let deadline = self.timeouts.first_key_value().map(|((timeout, _), _)| *timeout);
         let at = if self.has_work() { Some(Time::ZERO) } else { deadline };
         bus.set_timer(&mut self.timer, Timer::Openings, at.map(|at| at.max(next_iteration(bus.now))));
     }
@@ -384,9 +403,10 @@ impl Openings {
 
     fn step(&mut self, bus: &mut Bus, control: &mut ControlRequests, namespaces: &Namespaces, name: ChannelName) {
         let Some(in_store) = self.pending.get(&name).map(|pending| pending.in_store) else { return };
+        let entry = bus.catalogue.find(name.as_str());
         match in_store {
-            InStore::Admitted => self.ask_store(bus, name, |_, _| true),
-            _ if self.follow_catalogue(bus, &name) => {}
+            InStore::Admitted => self.create_in_store(bus, name),
+            _ if self.follow_catalogue(bus, &name, entry) => {}
             InStore::Unknown if store::decides_existence(namespaces, &name) => {
                 if has_escape(name.as_str())
                     && let Err(error) = store::check_relays_read_escapes(bus)
@@ -394,9 +414,13 @@ impl Openings {
                     return self.finish(&name, Err(error));
                 }
                 let pending = self.pending.len() as u64;
-                self.ask_store(bus, name.clone(), |bus, opener| creates_freely(bus, namespaces, &name, opener, pending))
+                let mut waiters = self.pending.get(&name).into_iter().flat_map(|pending| &pending.waiters);
+                match waiters.any(|waiter| creates_freely(bus, namespaces, &name, &waiter.opener, pending)) {
+                    true => self.create_in_store(bus, name),
+                    false => self.ask_store(bus, name, false),
+                }
             }
-            _ if let Some(step) = bus.catalogue.find(name.as_str()).and_then(|id| conversions::next_step(bus, id)) => {
+            _ if let Some(step) = entry.and_then(|id| conversions::next_step(bus, id)) => {
                 self.convert(bus, control, name, step)
             }
             InStore::Unknown | InStore::Absent => self.propose(bus, control, namespaces, name, true),
@@ -404,10 +428,18 @@ impl Openings {
         }
     }
 
-    /// The store creates an absent channel if `creates` holds for a waiter.
-    fn ask_store(&mut self, bus: &mut Bus, name: ChannelName, creates: impl Fn(&Bus, &Opener) -> bool) {
+    fn create_in_store(&mut self, bus: &mut Bus, name: ChannelName) {
         let Some(pending) = self.pending.get_mut(&name) else { return };
-        let creates = pending.waiters.iter().any(|waiter| creates(bus, &waiter.opener));
+        // Without the definitions, the name may be that of a feed.
+        if bus.common.lacks_definitions || !pending.waiters.iter().all(|waiter| waiter.opener.reads_or_appends) {
+            return self.ask_store(bus, name, true);
+        }
+        pending.in_store = InStore::Settled { is_created: false };
+        self.queue(&name);
+    }
+
+    fn ask_store(&mut self, bus: &mut Bus, name: ChannelName, creates: bool) {
+        let Some(pending) = self.pending.get_mut(&name) else { return };
         let account = pending.waiters.first().and_then(|waiter| waiter.opener.account.clone());
         let number = bus.next_ticket().0;
         pending.stage = Stage::Asked { number, creates };
@@ -483,13 +515,13 @@ impl Openings {
 
     /// Continues with the entry of a name, or waits for its confirmation or the end of its fence. Returns false if there is none, or
     /// if it must be converted first.
-    fn follow_catalogue(&mut self, bus: &Bus, name: &ChannelName) -> bool {
-        let Some(id) = bus.catalogue.find(name.as_str()) else { return false };
+    fn follow_catalogue(&mut self, bus: &Bus, name: &ChannelName, entry: Option<ChannelId>) -> bool {
+        let Some(id) = entry else { return false };
         match (bus.catalogue.unconfirmed(id), self.pending.get_mut(name)) {
             (_, Some(pending)) if bus.common.fences.contains(id) => pending.stage = Stage::Fenced,
             (Some(number), Some(pending)) => {
                 pending.stage = Stage::Unconfirmed(number, id);
-                self.unconfirmed.insert((number, name.clone()));
+                self.unconfirmed.insert((number, pending.serial), name.clone());
             }
             _ if bus.is_conversion_due(id) => return false,
             _ => self.on_entry(name, id),
@@ -511,7 +543,7 @@ impl Openings {
     fn queue(&mut self, name: &ChannelName) {
         if let Some(pending) = self.pending.get_mut(name) {
             pending.stage = Stage::Queued;
-            self.queued.insert((pending.deadline, name.clone()));
+            self.queued.insert((pending.deadline, pending.serial), name.clone());
         }
     }
 
@@ -531,14 +563,15 @@ impl Openings {
     }
 
     fn finish(&mut self, name: &ChannelName, result: Result<ChannelId, CreateError>) {
-        let Some(Pending { waiters, late, stage, in_store, deadline, timeout, .. }) = self.pending.remove(name) else {
+        let Some(Pending { serial, waiters, late, stage, in_store, deadline, timeout, .. }) = self.pending.remove(name)
+        else {
             return debug_assert!(false, "{name} is not pending");
         };
-        self.timeouts.remove(&(timeout, name.clone()));
+        self.timeouts.remove(&(timeout, serial));
         match stage {
-            Stage::Queued => _ = self.queued.remove(&(deadline, name.clone())),
+            Stage::Queued => _ = self.queued.remove(&(deadline, serial)),
             Stage::Asked { number, .. } => _ = self.asked.remove(&number),
-            Stage::Unconfirmed(number, _) => _ = self.unconfirmed.remove(&(number, name.clone())),
+            Stage::Unconfirmed(number, _) => _ = self.unconfirmed.remove(&(number, serial)),
             Stage::Proposed | Stage::Fenced => {}
         }
         let mut is_created = in_store == InStore::Settled { is_created: true };

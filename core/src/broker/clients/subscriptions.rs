@@ -32,6 +32,8 @@ use crate::broker::directory::{counts, interest, usage};
 use crate::broker::router::Sender;
 use crate::broker::router::owner::needs_approval;
 use crate::broker::router::table::{ChannelEntry, Entry, FirstHop, Receiver, SlotIndex};
+use crate::broker::store;
+use crate::model::catalogue::Catalogue;
 use crate::model::name::ChannelName;
 use crate::model::pattern::Pattern;
 use crate::model::storage::StorageError;
@@ -255,10 +257,13 @@ impl Subscriptions {
     }
 
     /// Why a pending subscription has not been admitted in time.
-    pub(in crate::broker) fn cause_of_timeout(&self, key: Key) -> Rejection {
-        match self.pending.get(&key).is_some_and(|pending| pending.is_at_entrance) {
-            true => Rejection::EntranceFull,
-            false => Rejection::Unavailable,
+    pub(in crate::broker) fn cause_of_timeout(&self, catalogue: &Catalogue, key: Key) -> Rejection {
+        match self.pending.get(&key) {
+            Some(pending) if pending.is_at_entrance => Rejection::EntranceFull,
+            Some(pending) if pending.is_granted && store::is_in_engine(catalogue, pending.request.grant.channel()) => {
+                Rejection::Engine(StorageError::EngineUnavailable)
+            }
+            _ => Rejection::Unavailable,
         }
     }
 
@@ -464,8 +469,12 @@ impl Subscriptions {
             Verdict::NodeFull => Rejection::NodeFull,
             Verdict::AddressFull => Rejection::AddressFull,
             Verdict::ChannelFull => Rejection::ChannelFull,
-            Verdict::Undecided if decision.error == Some(StorageError::RelayOverloaded) => Rejection::RelayOverloaded,
-            Verdict::Undecided => Rejection::Unavailable,
+            Verdict::Undecided => match decision.error {
+                Some(error @ (StorageError::RelayOverloaded | StorageError::EngineUnavailable)) => {
+                    Rejection::Engine(error)
+                }
+                _ => Rejection::Unavailable,
+            },
             Verdict::Admitted => {
                 // The workers of a queue lease their tasks instead.
                 let needs_page = pending.is_subscriber()
@@ -493,7 +502,7 @@ impl Subscriptions {
                 | Rejection::JwtRevoked
                 | Rejection::Unavailable
                 | Rejection::EntranceFull
-                | Rejection::RelayOverloaded
+                | Rejection::Engine(_)
                 | Rejection::PresenceFull
                 | Rejection::MemoryExhausted => {}
             }

@@ -66,7 +66,9 @@ impl Reason {
             Reason::Broker(Rejection::EntranceFull) => {
                 ("too many new subscriptions are waiting", StatusCode::SERVICE_UNAVAILABLE)
             }
-            Reason::Broker(Rejection::RelayOverloaded) => ("the relay is overloaded", StatusCode::SERVICE_UNAVAILABLE),
+            Reason::Broker(Rejection::Engine(_)) => {
+                ("the engine is unavailable or the relay is overloaded", StatusCode::SERVICE_UNAVAILABLE)
+            }
             Reason::Broker(Rejection::AddressFull) => {
                 ("WRS_MAX_CLIENTS_PER_ADDRESS is reached", StatusCode::TOO_MANY_REQUESTS)
             }

@@ -206,9 +206,10 @@ impl Primary {
         self.buffer_limits.as_deref()
     }
 
-    /// From the last probe of the current connections.
-    pub(in crate::redis) fn process(&self) -> &str {
-        self.connections.as_ref().map_or("", |connections| &connections.process)
+    /// The process and the replication id, from the last probe of the current connections.
+    pub(in crate::redis) fn identity(&self) -> (&str, &[u8]) {
+        let Some(Connections { process, replication_id, .. }) = &self.connections else { return ("", &[]) };
+        (process, replication_id.as_deref().unwrap_or_default())
     }
 
     pub(in crate::redis) fn eviction(&self) -> Option<&str> {

@@ -75,7 +75,7 @@ fn encode_field(field: Field) -> String {
 
 /// Leaves out the owner, and the fields of later versions.
 fn decode_fields(reply: &Reply) -> Option<Fields> {
-    let field = |pair: &[Reply]| {
+    let field = |pair: &[Reply; 2]| {
         let (name, value) = (pair.first()?.text()?, pair.last()?.bytes()?.clone());
         match name.strip_suffix(STATUS_SUFFIX) {
             Some(id) => Some((Field::Status(HookId::parse(id)?), value)),
@@ -83,7 +83,7 @@ fn decode_fields(reply: &Reply) -> Option<Fields> {
             None => Some((Field::Position(HookId::parse(name)?), value)),
         }
     };
-    Some(reply.items()?.chunks_exact(2).filter_map(field).collect())
+    Some(reply.items()?.as_chunks().0.iter().filter_map(field).collect())
 }
 
 fn send(cx: &mut Context, shard: ShardId, message: PositionMessage) {

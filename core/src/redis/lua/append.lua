@@ -9,6 +9,7 @@ local keys_module, watch_module, marks_module
 local function append(arguments, at, last_argument, first_key, last_key)
   local CLOSES, KEYED, REFUSED = 1, 2, -1
   local expiry, _, size_max, bytes_max, ttl, is_lowered = load_history(KEYS[first_key], arguments[at])
+  now = now or read_clock()
   if not redis.acl_check_cmd('SPUBLISH', key, '') then
     return redis.error_reply('WRS the user may not run SPUBLISH on the channel')
   end

@@ -16,7 +16,7 @@ local function renew(expiry, is_outdated, ample_memory)
     end
   elseif not create_empty(ample_memory) then
     -- No message ever gets this log id. It changes before a history can have been created and have expired unseen.
-    log = derive_log(key .. math.floor((now + derive_log(key)) / tonumber(expiry)))
+    log = derive_log(key .. math.floor((read_clock() + derive_log(key, probed_id)) / tonumber(expiry)), probed_id)
   end
   return first
 end

@@ -139,13 +139,17 @@ fn a_refusal_tells_an_overloaded_relay_from_an_unavailable_engine() {
         for room in 0..70 {
             relays.write_text(&page, &json!({"op": "subscribe", "channel": format!("room:{room}")}).to_string());
         }
-        relays.wait(SECOND / 5);
-        let request = relays.send(0, "GET", "/channels/room:last/messages", API_TOKEN, "", "");
+        // Unlike a subscription, these only open their channels.
+        let requests: Vec<_> = (0..120)
+            .map(|room| relays.send(0, "GET", &format!("/channels/room:absent{room}"), API_TOKEN, "", ""))
+            .collect();
         relays.wait(12 * SECOND);
         let mut refusals = relays.frames(&mut page);
         refusals.retain(|frame| frame["status"] == 503);
-        assert!(!refusals.is_empty());
-        refusals.push(body(&relays.response(&request).unwrap()));
+        let subscriptions = refusals.len();
+        let responses = requests.iter().map(|request| relays.response(request).unwrap());
+        refusals.extend(responses.filter(|response| response.status == 503).map(|response| body(&response)));
+        assert!(refusals.len() > subscriptions && (subscriptions == 70 || !is_silent), "{subscriptions}");
         for refusal in &refusals {
             assert!(refusal["code"] == "storage-unavailable" && refusal.to_string().contains(cause), "{refusal}");
         }
@@ -226,9 +230,8 @@ fn every_refused_read_names_an_overload_but_a_paused_engine_is_none() {
         assert!(refusals.len() > 100, "{}", refusals.len());
         for refusal in &refusals {
             assert_eq!(refusal.to_string().contains("Too many requests"), !is_paused, "{refusal}");
+            assert_eq!(refusal["code"], "storage-unavailable", "{refusal}");
         }
-        // The subscription has the code that it had in 0.7.
-        assert_eq!(refusals[0]["code"], "unavailable");
         assert_eq!(times_reached(&mut relays, "engine-queue"), if is_paused { 0 } else { refusals.len() as u64 });
     }
 }

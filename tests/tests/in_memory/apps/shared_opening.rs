@@ -222,14 +222,46 @@ fn an_unreachable_engine_is_no_absence() {
 }
 
 #[test]
-fn first_use_costs_one_call_and_a_publish_none() {
+fn a_publish_or_subscription_to_a_new_channel_costs_one_call_without_a_check_for_a_failover() {
+    on_each_engine(|kind| {
+        let mut relays = start(kind, &json!({}), &[]);
+        let mut socket = relays.socket(0, "/connect", API_TOKEN);
+        relays.frames(&mut socket);
+        let mut cost = |action: &mut dyn FnMut(&mut Relays)| {
+            (relays.engine().script_calls, relays.engine().replication_queries) = (0, 0);
+            action(&mut relays);
+            (relays.engine().script_calls, relays.engine().replication_queries)
+        };
+        assert_eq!(cost(&mut |relays| _ = publish(relays, 0, "room:a")), (1, 0));
+        assert_eq!(cost(&mut |relays| _ = publish(relays, 0, "room:a")), (1, 1));
+        assert_eq!(cost(&mut |relays| assert_eq!(publish_to_many(relays, 0, 1), 0)), (1, 0));
+        let subscribe = json!({"op": "subscribe", "channel": "room:b"});
+        assert_eq!(cost(&mut |relays| assert_eq!(relays.call(&mut socket, &subscribe)[0]["event"], "open")), (1, 0));
+        // An anonymous reader creates nothing, so these exist for the other relay too.
+        assert_eq!(["room:a", "room:0", "room:b"].map(|channel| read(&mut relays, 1, channel, "")), ["200"; 3]);
+    });
+}
+
+#[test]
+fn a_history_that_starts_with_an_outdated_replication_id_keeps_its_cursors() {
     let mut relays = start(Kind::Single, &json!({}), &[]);
-    let mut calls = || {
-        let before = relays.engine().script_calls;
-        publish(&mut relays, 0, "room:1");
-        relays.engine().script_calls - before
-    };
-    assert_eq!([calls(), calls()], [2, 1]);
+    // A backup changes the id, which the relays learn only with their next probe.
+    relays.engine().back_up(0);
+    let first = publish(&mut relays, 0, "room:1")["cursor"].as_str().unwrap().to_owned();
+    relays.wait(3 * SECOND);
+    assert_eq!(publish(&mut relays, 1, "room:1")["cursor"], format!("{}2", first.strip_suffix('1').unwrap()));
+}
+
+#[test]
+fn a_failover_that_loses_the_messages_of_a_new_history_does_not_repeat_their_cursors() {
+    let mut relays = start(Kind::Single, &json!({}), &[]);
+    publish(&mut relays, 0, "room:1");
+    relays.pause_replication();
+    let lost = publish(&mut relays, 0, "room:1")["cursor"].take();
+    relays.fail_over("wrs:{room:1}");
+    relays.wait(6 * SECOND);
+    let next = publish(&mut relays, 1, "room:1")["cursor"].take();
+    assert!(next != lost && next.as_str().unwrap().ends_with("-2"), "{lost} {next}");
 }
 
 #[test]

@@ -173,6 +173,7 @@ impl Engine {
         let (effect, keys) = classify(&name, arguments);
         self.script_commands += 1;
         self.memory_queries += usize::from(name == "INFO" && arguments == [b"memory"]);
+        self.replication_queries += usize::from(name == "INFO" && arguments == [b"replication"]);
         if self.check_permission(words).is_err() {
             return Err("ERR The user executing the script can't run this command or subcommand".to_owned());
         }

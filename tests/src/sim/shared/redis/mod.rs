@@ -101,6 +101,8 @@ pub struct Engine {
     pub script_commands: usize,
     /// How many of them were `INFO memory`.
     pub memory_queries: usize,
+    /// How many of them were `INFO replication`.
+    pub replication_queries: usize,
 }
 
 impl Engine {
@@ -142,6 +144,7 @@ impl Engine {
             script_reply_bytes: 0,
             script_commands: 0,
             memory_queries: 0,
+            replication_queries: 0,
         }
     }
 
