@@ -176,8 +176,8 @@ async fn exchange(
                 let _ = frames.send(frame).await;
             }
             Step::Received(Ok(None)) => {}
-            Step::Received(Ok(Some(Event::Ok { id }))) => {
-                window.confirm(id);
+            Step::Received(Ok(Some(Event::Ok { id, size_max }))) => {
+                window.confirm(id, size_max);
                 (is_blocked, deadline) = (false, Instant::now() + RESPONSE_TIMEOUT);
             }
             Step::Received(Ok(Some(Event::Error { id: Some(id), refusal }))) => {
@@ -225,6 +225,8 @@ fn operation(channel: &Channel, id: u64, job: &Message) -> String {
 enum Event {
     Ok {
         id: u64,
+        #[serde(rename = "maxSize")]
+        size_max: Option<usize>,
     },
     Error {
         id: Option<u64>,
@@ -258,7 +260,7 @@ struct Window {
     /// The jobs without a response.
     in_flight: BTreeMap<u64, Message>,
     in_flight_bytes: usize,
-    /// The size of the largest confirmed job.
+    /// The largest size that the node has confirmed, or has reported as its limit.
     accepted_size: Option<usize>,
     refused: BTreeMap<u64, Message>,
     /// The reason for the first job in `refused`.
@@ -268,7 +270,7 @@ struct Window {
 impl Window {
     /// Whether a job can be sent before the next response.
     ///
-    /// Only a job that is larger than all confirmed ones can be refused for its size. That would not end the pipeline, so nothing
+    /// Only a job that is larger than `accepted_size` can be refused for its size. That would not end the pipeline, so nothing
     /// follows such a job until it is confirmed. If its frame could close the connection, it also waits for the earlier jobs.
     fn admits(&self, size: usize) -> bool {
         let Some((_, last)) = self.in_flight.last_key_value() else { return true };
@@ -287,8 +289,8 @@ impl Window {
         self.in_flight.remove(&id).inspect(|job| self.in_flight_bytes -= job.len())
     }
 
-    fn confirm(&mut self, id: u64) {
-        self.accepted_size = self.remove(id).map(|job| job.len()).max(self.accepted_size);
+    fn confirm(&mut self, id: u64, size_max: Option<usize>) {
+        self.accepted_size = self.remove(id).map(|job| job.len()).max(size_max).max(self.accepted_size);
     }
 
     fn refuse(&mut self, id: u64, refusal: Refusal) {
@@ -320,7 +322,7 @@ mod tests {
         let mut window = Window::default();
         window.insert(Message::binary(vec![0; size]));
         assert!(!window.admits(0), "the first job may be too large");
-        window.confirm(1);
+        window.confirm(1, None);
         window
     }
 
@@ -332,7 +334,7 @@ mod tests {
                 window.insert(Message::binary(vec![0; size]));
             }
             assert_eq!(window.in_flight.len(), most);
-            window.confirm(2);
+            window.confirm(2, None);
             assert!(window.admits(size));
         }
     }
@@ -343,7 +345,19 @@ mod tests {
         window.insert(Message::text("ab"));
         assert!(window.admits(SMALL_JOB_BYTES) && !window.admits(SMALL_JOB_BYTES + 1));
         window.insert(Message::text("abc"));
-        window.confirm(2);
+        window.confirm(2, None);
+        assert!(!window.admits(1));
+    }
+
+    #[test]
+    fn growing_jobs_do_not_wait_below_the_reported_limit() {
+        let mut window = Window::default();
+        window.insert(Message::text("a"));
+        window.confirm(1, Some(100));
+        for size in 2..=101 {
+            assert!(window.admits(size), "{size}");
+            window.insert(Message::binary(vec![0; size]));
+        }
         assert!(!window.admits(1));
     }
 }

@@ -34,6 +34,11 @@ pub(crate) struct Headroom {
 }
 
 impl Headroom {
+    /// The size of the largest message that the quotas and the node accept.
+    pub(crate) fn size_max(&self, config: &Config) -> u64 {
+        self.size_max.unwrap_or(u64::MAX).min(config.message_bytes_max as u64)
+    }
+
     /// Returns whether a further message of this size is within the quotas. Only publishing it counts towards them.
     pub(crate) fn take(&mut self, size: usize) -> bool {
         let fits = self.messages > 0 && self.size_max.is_none_or(|limit| size as u64 <= limit);

@@ -175,7 +175,10 @@ impl Session<'_, '_> {
             let cursor = end.map(|end| Cursor { offset: end.offset.saturating_sub(later), ..end });
             let group = plain_message(operation).and_then(|message| message.group.as_deref()).filter(|_| has_groups);
             let at = plain_message(operation).and_then(|message| message.wait.until());
-            self.client.format.behavior.put_event(&mut out, &Event::Receipt { id, cursor, clients, group, at });
+            self.client
+                .format
+                .behavior
+                .put_event(&mut out, &Event::Receipt { id, cursor, clients, group, at, size_max: None });
         }
         if !out.is_empty() {
             self.send_encoded(out.freeze());

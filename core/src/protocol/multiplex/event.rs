@@ -152,6 +152,9 @@ pub(super) enum Event<'a> {
         group: Option<&'a str>,
         #[serde(skip_serializing_if = "Option::is_none")]
         at: Option<u64>,
+        /// The size of the largest job that the client may publish to the channel.
+        #[serde(rename = "maxSize", skip_serializing_if = "Option::is_none")]
+        size_max: Option<u64>,
     },
     /// The reply of a worker. Only a format that makes requests encodes the payload.
     Reply {
@@ -308,7 +311,14 @@ mod tests {
                 r#"{"event":"open","id":1,"channel":"room:42","cursor":"q8Zt1LmC-183","resume":"exact","lost":0}"#,
             ),
             (
-                Event::Receipt { id: id("2"), cursor: Some(cursor(185)), clients: 2, group: None, at: None },
+                Event::Receipt {
+                    id: id("2"),
+                    cursor: Some(cursor(185)),
+                    clients: 2,
+                    group: None,
+                    at: None,
+                    size_max: None,
+                },
                 r#"{"event":"ok","id":2,"cursor":"q8Zt1LmC-185","clients":2}"#,
             ),
             (Event::Ok { id: id(r#""a""#) }, r#"{"event":"ok","id":"a"}"#),

@@ -130,13 +130,14 @@ impl Session<'_, '_> {
                     let Io { broker, cx, .. } = &mut *self.io;
                     let opener =
                         Opener::client(broker.namespaces(), &self.client.principal, &name, self.client.info.from);
-                    let timeout = if matches!(operation.action, ChannelAction::Subscribe(_)) {
-                        broker.open(cx, tag, &name, opener.patient());
-                        Broker::OPEN_WAIT_MAX
-                    } else {
-                        broker.open(cx, tag, &name, opener);
-                        REQUEST_TIMEOUT
+                    let (opener, timeout) = match operation.action {
+                        ChannelAction::Subscribe(_) => {
+                            (opener.patient().before_read_or_append(), Broker::OPEN_WAIT_MAX)
+                        }
+                        ChannelAction::Publish(_) => (opener.before_read_or_append(), REQUEST_TIMEOUT),
+                        _ => (opener, REQUEST_TIMEOUT),
                     };
+                    broker.open(cx, tag, &name, opener);
                     return self.begin_request(tag.key, Stage::Creating(operation), true, timeout);
                 }
                 Err(problem) => problem,
@@ -225,8 +226,8 @@ impl Session<'_, '_> {
             (Stage::Subscribing { reply, channel, .. }, Notification::Rejected(rejection)) => {
                 self.fail_on(&reply, &channel, rejection.into());
             }
-            (Stage::Publishing { reply, group, at, .. }, Notification::Published { cursor, clients }) => {
-                self.send_receipt(&reply, cursor, clients, group.as_deref(), at);
+            (Stage::Publishing { reply, group, at, size_max, .. }, Notification::Published { cursor, clients }) => {
+                self.send_receipt(&reply, cursor, clients, group.as_deref(), at, size_max);
             }
             (Stage::Publishing { reply: Reply::Batch(operations), .. }, Notification::BatchRefused) => {
                 self.publish_singly(operations)

@@ -37,7 +37,8 @@ impl Session<'_, '_> {
         let ChannelAction::Publish(message) = &operation.action else { return Ok(Started::Done) };
         let key = message.message_key()?;
         let access = self.authorize_publish(operation)?;
-        let is_pub_sub = self.pattern(&access) == Some(Pattern::PubSub);
+        let pattern = self.pattern(&access);
+        let is_pub_sub = pattern == Some(Pattern::PubSub);
         self.client.is_accepted = true;
         let grant = match access {
             Access::Granted(grant) => grant,
@@ -51,14 +52,14 @@ impl Session<'_, '_> {
                 let keys = StoredKeys::of_absent(self.io, (principal, &name), key, self.client.wants_strict_keys);
                 let batch = (keys.options(), meta);
                 match self.io.broker.publish_absent(&mut self.io.cx, client, (&name, principal), batch, message)? {
-                    None => self.send_receipt(&operation.reply, None, 0, None, None),
+                    None => self.send_receipt(&operation.reply, None, 0, None, None, None),
                     Some(publisher) => {
                         let key = publisher.tag.key;
                         let reply = Self::take_reply(operation);
                         let channel = ChannelRef::Name(name);
                         self.begin_request(
                             key,
-                            Stage::Publishing { reply, channel, publisher, group: None, at: None },
+                            Stage::Publishing { reply, channel, publisher, group: None, at: None, size_max: None },
                             false,
                             REQUEST_TIMEOUT,
                         );
@@ -116,8 +117,11 @@ impl Session<'_, '_> {
         let blocks = sender.is_some() || operation.pipeline.is_some() || keys.are_per_message();
         let group = group.or_else(|| later_placements.iter().find_map(|task| task.group).map(Into::into));
         let at = message.wait.until();
-        let stage =
-            Stage::Publishing { reply: joined.into_reply(Self::take_reply(operation)), channel, publisher, group, at };
+        let is_job = pattern == Some(Pattern::PushPull) && operation.pipeline.is_some();
+        let size_max = (is_job && self.client.pipelines.is_first_job())
+            .then(|| self.io.broker.headroom(&self.io.cx, &grant, publisher.from).size_max(self.io.cx.config));
+        let reply = joined.into_reply(Self::take_reply(operation));
+        let stage = Stage::Publishing { reply, channel, publisher, group, at, size_max };
         self.begin_request(key, stage, blocks, REQUEST_TIMEOUT);
         Ok(Started::Done)
     }
@@ -150,9 +154,10 @@ impl Session<'_, '_> {
         clients: u64,
         group: Option<&str>,
         at: Option<u64>,
+        size_max: Option<u64>,
     ) {
         match reply {
-            Reply::Frame(Some(id)) => self.send(&Event::Receipt { id, cursor, clients, group, at }),
+            Reply::Frame(Some(id)) => self.send(&Event::Receipt { id, cursor, clients, group, at, size_max }),
             Reply::Batch(operations) => self.send_receipts(operations, cursor, clients, group.is_some()),
             _ => {}
         }

@@ -38,6 +38,7 @@ impl Session<'_, '_> {
             publisher,
             group: None,
             at: None,
+            size_max: None,
         };
         self.begin_request(key, stage, false, REQUEST_TIMEOUT);
         Ok(Started::Done)

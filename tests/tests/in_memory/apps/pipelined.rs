@@ -275,3 +275,25 @@ fn publishes_that_wait_for_the_disk_fail_as_soon_as_their_channel_is_deleted() {
     let frames = send(&mut app, &mut socket, &[]);
     assert_eq!((field(&frames, "id"), field(&frames, "code")), (vec!["1", "2"], vec!["no-channel"; 2]), "{frames:?}");
 }
+
+#[test]
+fn the_first_job_of_a_pipeline_reports_the_largest_size_that_is_accepted() {
+    let allow = json!([{"channels": "jobs:*", "may": ["receive", "send"]}]);
+    let namespaces = json!({"jobs": {"pattern": "push-pull", "allow": allow}});
+    let mut app = App::start(&namespaces, &["WRS_SEND_BUFFER=8MiB"]);
+    let mut worker = app.socket("/channels/jobs:a/connect", API_TOKEN);
+    for (token, size_max) in [(app.jwt("ada", &json!({})), 64 << 10), (API_TOKEN.to_owned(), 1 << 20)] {
+        let mut socket = app.socket("/connect", &token);
+        app.frames(&mut socket);
+        let mut job = |size: usize| {
+            let operation =
+                publish("", &json!({"id": 1, "channel": "jobs:a", "pipeline": 1, "data": "x".repeat(size)}));
+            let response = send(&mut app, &mut socket, &[operation]).remove(0);
+            app.texts(&mut worker);
+            json!([response["event"], response["status"], response["maxSize"]])
+        };
+        assert_eq!(job(1), json!(["ok", null, size_max]));
+        assert_eq!(job(size_max + 1), json!(["error", 413, null]));
+        assert_eq!(job(size_max), json!(["ok", null, null]));
+    }
+}

@@ -18,7 +18,7 @@ pub(super) static FORMAT: Format = Format { is_direct: true, ..Format::new(Trans
 #[derive(Debug)]
 struct WebSocket;
 
-/// Appends the frame of an [`Event::Receipt`] without a group or an `at`. `id` is JSON.
+/// Appends the frame of an [`Event::Receipt`] without optional fields. `id` is JSON.
 fn put_receipt(out: &mut BytesMut, id: &str, cursor: Option<Cursor>, clients: u64) {
     const ID: &[u8] = br#"{"event":"ok","id":"#;
     const CURSOR: &[u8] = br#","cursor":"#;
@@ -43,7 +43,7 @@ impl Behavior for WebSocket {
 
     fn put_event(&self, out: &mut BytesMut, event: &Event) {
         // Every publish gets one, and a general encoding needs a second buffer.
-        if let Event::Receipt { id, cursor, clients, group: None, at: None } = *event
+        if let Event::Receipt { id, cursor, clients, group: None, at: None, size_max: None } = *event
             && id.get().is_ascii()
         {
             return put_receipt(out, id.get(), cursor, clients);
