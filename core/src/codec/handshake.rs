@@ -4,7 +4,7 @@
 //! is copied into the response only if it is a valid HTTP token. An extension offer that is not fully understood is declined.
 
 use std::borrow::Cow;
-use std::fmt::{Display, Write};
+use std::fmt::Write;
 
 use base64::Engine;
 use base64::alphabet;
@@ -15,6 +15,7 @@ use sha1::{Digest, Sha1};
 
 use super::deflate::Window;
 use super::http::{FieldName, Fields, ascii, is_token_byte};
+use crate::base::id::ClientId;
 use crate::base::text::split;
 
 /// The supported protocol version, which a 426 response names in `Sec-WebSocket-Version`.
@@ -167,7 +168,7 @@ pub(crate) fn encode_response(
     accept: &[u8; 28],
     protocol: Option<&str>,
     deflate: Option<DeflateParameters>,
-    client_id: impl Display,
+    client: ClientId,
 ) {
     out.reserve(RESPONSE_BYTES);
     out.put_slice(b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n");
@@ -184,7 +185,9 @@ pub(crate) fn encode_response(
             put_display(out, format_args!("; server_max_window_bits={}", negotiated.window.bits()));
         }
     }
-    put_display(out, format_args!("\r\nWRS-Client-Id: {client_id}\r\n\r\n"));
+    out.put_slice(b"\r\nWRS-Client-Id: ");
+    out.put_slice(&client.digits());
+    out.put_slice(b"\r\n\r\n");
 }
 
 fn put_display(out: &mut BytesMut, text: std::fmt::Arguments<'_>) {
@@ -512,15 +515,23 @@ mod tests {
         assert_eq!(upgrade.deflate, None);
     }
 
+    const CLIENT: &str = "0123456789abcdef000100000000002a";
+
     #[test]
     fn the_response_lists_everything_that_was_negotiated() {
         let mut out = BytesMut::new();
         let negotiated = DeflateParameters { window: Window::MIN, window_asked: true };
-        encode_response(&mut out, &accept_key(KEY.1.as_bytes()), Some("chat"), Some(negotiated), "c-1");
+        encode_response(
+            &mut out,
+            &accept_key(KEY.1.as_bytes()),
+            Some("chat"),
+            Some(negotiated),
+            ClientId::parse(CLIENT).unwrap(),
+        );
         let expected = "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
             Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\nSec-WebSocket-Protocol: chat\r\n\
             Sec-WebSocket-Extensions: permessage-deflate; server_no_context_takeover; client_no_context_takeover; \
-            server_max_window_bits=9\r\nWRS-Client-Id: c-1\r\n\r\n";
+            server_max_window_bits=9\r\nWRS-Client-Id: 0123456789abcdef000100000000002a\r\n\r\n";
         assert_eq!(std::str::from_utf8(&out).unwrap(), expected);
     }
 
@@ -536,12 +547,18 @@ mod tests {
             panic!("an upgrade")
         };
         let mut out = BytesMut::new();
-        encode_response(&mut out, &upgrade.accept, choose_subprotocol(&upgrade.subprotocols), None, 7);
+        encode_response(
+            &mut out,
+            &upgrade.accept,
+            choose_subprotocol(&upgrade.subprotocols),
+            None,
+            ClientId::parse(CLIENT).unwrap(),
+        );
         assert_eq!(upgrade.accept, tungstenite::handshake::derive_accept_key(key.as_bytes()).as_bytes());
         let stream = Duplex(std::io::Cursor::new(out.to_vec()));
         let start = ClientHandshake::start(stream, request, None).unwrap();
         let (_, response) = start.handshake().map_err(|error| error.to_string()).unwrap();
-        assert_eq!(response.headers()["WRS-Client-Id"], "7");
+        assert_eq!(response.headers()["WRS-Client-Id"], CLIENT);
     }
 
     /// A stream that discards writes and returns our response on reads.
