@@ -5,7 +5,7 @@
 # `--build-arg PROFILE=release` compiles faster, and gives a slightly slower server.
 # To use a binary that is already built, scripts/build-image replaces the stage `build` with a directory that has the same /out.
 
-FROM docker.io/library/rust:1.95-bookworm AS build
+FROM docker.io/library/rust:1.100-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends libcap2-bin
 WORKDIR /src
 COPY . .

@@ -80,7 +80,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - name: Install Rust
         env:
           RUST: ${{ needs.versions.outputs.rust }}

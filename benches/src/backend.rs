@@ -42,7 +42,8 @@ pub fn read(id: &str, token: &str, since: &str) -> Vec<u8> {
 pub fn trigger(channel: &str, message: &str, seconds: u64) -> Vec<u8> {
     let body = json!({ "name": "update", "channels": [channel], "data": message }).to_string();
     let (path, digest) = (format!("/apps/{APP}/events"), Md5::digest(&body));
-    let query = format!("auth_key={APP}&auth_timestamp={seconds}&auth_version=1.0&body_md5={digest:x}");
+    let digest = u128::from_be_bytes(digest.into());
+    let query = format!("auth_key={APP}&auth_timestamp={seconds}&auth_version=1.0&body_md5={digest:032x}");
     let signature = sign(&pusher_app(), &["POST\n", &path, "\n", &query]);
     request("POST", &format!("{path}?{query}&auth_signature={signature}"), None, &body)
 }

@@ -240,7 +240,8 @@ impl<'a> Queue<'a> {
         }
         let mut backoff = Backoff::default();
         loop {
-            let _poller = Some(self.poller.lock().await).filter(|_| self.is_empty.get());
+            let poller = self.poller.lock().await;
+            let _poller = self.is_empty.get().then_some(poller);
             let period = stop.unless(async { Ok(self.period().await) }).await?;
             let _leasing = stop.unless(async { Ok(self.leasing.read().await) }).await?;
             if stop.is_raised() {

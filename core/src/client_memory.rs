@@ -111,7 +111,9 @@ impl ClientMemory {
     /// Takes a slot unless there are `limit` already.
     pub(crate) fn try_push_slot(&self, limit: usize) -> Option<PushSlot> {
         let taken = self.0.push_slots.fetch_add(1, Ordering::Relaxed);
-        Some(PushSlot(self.clone())).filter(|_| taken < limit)
+        // Dropping a slot beyond the limit returns it.
+        let slot = PushSlot(self.clone());
+        (taken < limit).then_some(slot)
     }
 
     /// Returns the limit in bytes.

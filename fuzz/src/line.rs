@@ -10,7 +10,7 @@ use wrs_core::wire::line::Line;
 pub(crate) fn run(data: &[u8]) {
     let (mut line, mut scratch) = (Line::plain(), Vec::new());
     let (mut written, mut expected, mut serial) = (Vec::<u8>::new(), Vec::<u8>::new(), 0u8);
-    for step in data.chunks_exact(2).take(400) {
+    for step in data.as_chunks::<2>().0.iter().take(400) {
         let amount = usize::from(step[1]) << (step[0] >> 5);
         match step[0] & 0x0F {
             0..=4 => {

@@ -56,7 +56,7 @@ fn machine(data: &[u8]) {
     if data.len().is_multiple_of(2) {
         lead(&mut raft);
     }
-    for bytes in data.chunks_exact(10) {
+    for bytes in data.as_chunks::<10>().0 {
         let byte = |at: usize| u64::from(bytes.get(at).copied().unwrap_or(0));
         now = now + Duration::from_millis(byte(9) * 4);
         let input = match byte(0) % 16 {

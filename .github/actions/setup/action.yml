@@ -9,10 +9,10 @@ runs:
   steps:
     - uses: actions/setup-python@v6
       with:
-        python-version: "3.11"
+        python-version: "3.15"
     - uses: actions/setup-node@v6
       with:
-        node-version: 20
+        node-version: 26
     - name: Install Rust
       shell: bash
       run: |

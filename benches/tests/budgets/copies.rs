@@ -2,6 +2,7 @@
 #![allow(unsafe_code, reason = "the C library's function is replaced")]
 
 use std::cell::Cell;
+use std::ffi::c_void;
 
 use wrs_benches::micro;
 use wrs_benches::micro::stores::{CONCURRENT_POSTS, message};
@@ -17,7 +18,7 @@ thread_local! {
 }
 
 unsafe extern "C" {
-    fn memmove(to: *mut u8, from: *const u8, length: usize) -> *mut u8;
+    fn memmove(to: *mut c_void, from: *const c_void, length: usize) -> *mut c_void;
     fn memmem(haystack: *const u8, length: usize, needle: *const u8, needle_length: usize) -> *const u8;
 }
 
@@ -26,13 +27,14 @@ unsafe extern "C" {
 const LENGTH_MIN: usize = 128;
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn memcpy(to: *mut u8, from: *const u8, length: usize) -> *mut u8 {
+unsafe extern "C" fn memcpy(to: *mut c_void, from: *const c_void, length: usize) -> *mut c_void {
     if length >= LENGTH_MIN {
         let (payload, mut count) = WATCHED.get();
         let mut searched = 0;
         while !payload.is_empty() {
             // SAFETY: the caller promises `length` bytes at `from`, and `searched` is at most that.
-            let found = unsafe { memmem(from.add(searched), length - searched, payload.as_ptr(), payload.len()) };
+            let found =
+                unsafe { memmem(from.cast::<u8>().add(searched), length - searched, payload.as_ptr(), payload.len()) };
             if found.is_null() {
                 break;
             }

@@ -104,8 +104,8 @@ pub(crate) struct BatchPair {
 /// The content of a request. Most have one message for one channel.
 #[derive(Debug)]
 pub(crate) struct BatchRequest {
-    pub(crate) entries: SmallVec<[BatchEntry; 1]>,
-    pub(crate) pairs: SmallVec<[BatchPair; 1]>,
+    pub(crate) entries: SmallVec<BatchEntry, 1>,
+    pub(crate) pairs: SmallVec<BatchPair, 1>,
     pub(crate) wants_strict_keys: bool,
 }
 
@@ -185,7 +185,7 @@ fn locate(index: usize, problem: Problem) -> Problem {
     Problem { detail: format!("messages[{index}]: {}", problem.detail).into(), ..problem }
 }
 
-fn listed_entries<'b>(body: &'b str, warnings: &mut Warnings) -> Result<SmallVec<[&'b RawValue; 1]>, Problem> {
+fn listed_entries<'b>(body: &'b str, warnings: &mut Warnings) -> Result<SmallVec<&'b RawValue, 1>, Problem> {
     let ([messages], has_unknown) =
         members::raw_and_unknown(body, ["messages"]).map_err(|fault| malformed(fault.to_string()))?;
     if has_unknown {
@@ -222,7 +222,7 @@ fn too_many_pairs() -> Problem {
 }
 
 /// Reads a required list with 1 to [`PAIRS_MAX`] elements.
-fn list<'b>(name: &str, value: Option<&'b RawValue>) -> Result<SmallVec<[&'b RawValue; 1]>, Problem> {
+fn list<'b>(name: &str, value: Option<&'b RawValue>) -> Result<SmallVec<&'b RawValue, 1>, Problem> {
     let invalid = || malformed(format!("The field \"{name}\" must be a list with at least one element."));
     let json = value.ok_or_else(invalid)?.get();
     // Counted first, because a long list of short elements takes many times its size in memory.
@@ -242,7 +242,7 @@ struct Defaults {
 }
 
 /// The channels of one entry, which usually has only one.
-type ChannelNames = SmallVec<[Arc<str>; 1]>;
+type ChannelNames = SmallVec<Arc<str>, 1>;
 
 fn read_entry(
     fields: &EntryFields,

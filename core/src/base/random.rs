@@ -4,7 +4,7 @@
 //! exactly. ChaCha20 is cryptographically secure, so it can generate channel tokens.
 
 use rand_chacha::ChaCha20Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 
 /// A deterministic stream of random bits.
 #[derive(Clone, Debug)]

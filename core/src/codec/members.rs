@@ -90,7 +90,7 @@ pub(crate) fn raw_and_unknown<'j, const N: usize>(
 }
 
 /// The named fields of each object in a list.
-pub(crate) type Objects<'j, const N: usize> = SmallVec<[[Option<&'j RawValue>; N]; 1]>;
+pub(crate) type Objects<'j, const N: usize> = SmallVec<[Option<&'j RawValue>; N], 1>;
 
 /// Reads `{"LIST":[{…},…]}` in one pass, where [`raw`] needs one for each level. Returns `None` for any other text, for an unknown
 /// field, and unless the list has 1 to `len_max` objects.

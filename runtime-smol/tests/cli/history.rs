@@ -88,7 +88,7 @@ fn forward(
     }
     let wants_upgrade = String::from_utf8_lossy(&head).to_ascii_lowercase().contains("upgrade: websocket");
     let one_less = |left: usize| left.checked_sub(1);
-    let is_refused = refusing.fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_less).is_ok();
+    let is_refused = refusing.try_update(Ordering::SeqCst, Ordering::SeqCst, one_less).is_ok();
     if let Some(response) = is_refused.then_some(UNAVAILABLE).or(to_upgrades.filter(|_| wants_upgrade)) {
         client.write_all(response.as_bytes()).unwrap();
         return client.shutdown(Shutdown::Both).unwrap();
@@ -97,8 +97,7 @@ fn forward(
     node.write_all(&head).unwrap();
     let (mut to_client, mut from_node) = (client.try_clone().unwrap(), node.try_clone().unwrap());
 
-    let is_lost =
-        head.starts_with(b"POST") && losing.fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_less).is_ok();
+    let is_lost = head.starts_with(b"POST") && losing.try_update(Ordering::SeqCst, Ordering::SeqCst, one_less).is_ok();
     std::thread::spawn(move || {
         if is_lost {
             // Wait for the first byte of the response, which shows that the node has processed the request.

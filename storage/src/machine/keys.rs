@@ -11,7 +11,7 @@ use crate::protocol::ChannelKey;
 const KEY_BYTES_MAX: usize = 34;
 
 /// Holds any key, or the end of a range of keys, without an allocation.
-pub(crate) type KeyBytes = SmallVec<[u8; 36]>;
+pub(crate) type KeyBytes = SmallVec<u8, 36>;
 
 /// The first byte of a key.
 #[derive(Clone, Copy)]
@@ -78,7 +78,7 @@ pub(super) struct Key(KeyBytes);
 
 impl Key {
     pub(super) fn new(space: Space) -> Self {
-        Key(KeyBytes::from_slice(&[space as u8]))
+        Key(KeyBytes::from(&[space as u8]))
     }
 
     pub(super) fn table(channel: ChannelKey, table: Table) -> Self {
@@ -88,12 +88,12 @@ impl Key {
     }
 
     pub(super) fn with(mut self, number: u64) -> Self {
-        self.0.extend_from_slice(&number.to_be_bytes());
+        self.0.extend_from_slice_copy(&number.to_be_bytes());
         self
     }
 
     pub(super) fn with_wide(mut self, number: u128) -> Self {
-        self.0.extend_from_slice(&number.to_be_bytes());
+        self.0.extend_from_slice_copy(&number.to_be_bytes());
         self
     }
 

@@ -30,7 +30,7 @@ impl Run {
         let Range { start, end } = self.numbers;
         let key = |number: u64| {
             let mut key = self.prefix.clone();
-            key.extend_from_slice(&number.to_be_bytes());
+            key.extend_from_slice_copy(&number.to_be_bytes());
             key
         };
         // Even one row is removed as a range, which the store can join with the next one.
@@ -87,7 +87,7 @@ impl Map for MergedRemovals<'_> {
         };
         match runs.iter_mut().find(|run| run.numbers.end == number && *run.prefix == *prefix) {
             Some(run) => run.numbers.end += 1,
-            None => runs.push_back(Run { prefix: KeyBytes::from_slice(prefix), numbers: number..number + 1 }),
+            None => runs.push_back(Run { prefix: KeyBytes::from(prefix), numbers: number..number + 1 }),
         }
         runs.drain(..runs.len().saturating_sub(RUNS_MAX)).try_for_each(|run| run.remove_from(*map))
     }

@@ -197,7 +197,7 @@ pub fn encode_into(message: &impl Serialize, out: &mut [u8]) {
 
 /// Returns the length of what [`encode`] returns, without encoding anything.
 pub fn encoded_len(message: &impl Serialize) -> usize {
-    let length = postcard::serialize_with_flavor(message, postcard::ser_flavors::Size::default());
+    let length = postcard::serialized_size(message);
     debug_assert!(length.is_ok(), "{length:?}");
     length.unwrap_or_default()
 }

@@ -426,9 +426,9 @@ pub struct TaskTerms {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Records {
     /// One for each message.
-    pub records: SmallVec<[Record; 1]>,
+    pub records: SmallVec<Record, 1>,
     /// Some of [`Feeds::keys`].
-    pub targets: SmallVec<[Target; 1]>,
+    pub targets: SmallVec<Target, 1>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -623,7 +623,7 @@ pub struct Append {
 }
 
 /// Most appends have one message.
-pub type Messages = SmallVec<[Message; 1]>;
+pub type Messages = SmallVec<Message, 1>;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Message {

@@ -32,7 +32,7 @@ pub struct NumberedKeys {
     /// The publisher will never retry a lower sequence.
     pub floor: u64,
     /// One for the whole append, or one for each message.
-    pub sequences: SmallVec<[u64; 2]>,
+    pub sequences: SmallVec<u64, 2>,
 }
 
 /// What a store does with an append.
@@ -112,7 +112,7 @@ pub struct PublisherRecord {
     /// The highest floor of any stored message.
     floor: u64,
     /// In the order of their sequences. Each ends above the floor.
-    runs: SmallVec<[Run; 1]>,
+    runs: SmallVec<Run, 1>,
 }
 
 impl PublisherRecord {

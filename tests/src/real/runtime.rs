@@ -80,7 +80,8 @@ impl Kind {
     /// Builds the binary with the same target directory and profile as this test.
     fn build(self) -> PathBuf {
         let test = std::env::current_exe().unwrap();
-        let profile = test.ancestors().nth(2).unwrap();
+        // A test is in PROFILE/build/PACKAGE/HASH/out.
+        let profile = test.ancestors().nth(5).unwrap();
         let program = profile.join(if self.is_example() { "examples" } else { "" }).join(self.package());
         // nextest runs each test in its own process. A stamp file lets later tests of the same run skip the build.
         let stamp = std::env::var("NEXTEST_RUN_ID").ok().map(|run| profile.join(format!(".{}-{run}", self.package())));

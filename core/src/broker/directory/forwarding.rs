@@ -16,11 +16,11 @@ use crate::peer_message::wildcards::{Matched, Origin, WildcardCommand, WildcardM
 use crate::peer_message::{NodeCommand, PeerId};
 
 /// The shards of this node with a wildcard that matches a name, and shard 0 of the other nodes with one.
-pub(in crate::broker) struct Recipients(SmallVec<[ShardAddr; 4]>);
+pub(in crate::broker) struct Recipients(SmallVec<ShardAddr, 4>);
 
 impl Recipients {
     pub(in crate::broker) fn of(bus: &Bus, name: &ChannelName) -> Option<Self> {
-        let mut recipients = SmallVec::<[ShardAddr; 4]>::new();
+        let mut recipients = SmallVec::<ShardAddr, 4>::new();
         bus.router.wildcards.for_each_match(name, |interest| {
             recipients.extend(interest.shards.iter().map(|shard| (bus.node_session(), *shard)));
             recipients.extend(interest.remote.iter().map(|(node, _)| (*node, FIRST_SHARD)));

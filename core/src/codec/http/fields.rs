@@ -129,7 +129,7 @@ impl<F: Fields> Fields for &F {
 pub struct FieldBlock {
     bytes: Vec<u8>,
     /// Where the values of known names are in `bytes`.
-    known: SmallVec<[(FieldName, Range<u32>); USUAL_KNOWN]>,
+    known: SmallVec<(FieldName, Range<u32>), USUAL_KNOWN>,
     /// A bit for each name in `known`.
     present: u32,
 }

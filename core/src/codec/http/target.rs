@@ -199,7 +199,7 @@ impl<'a> Query<'a> {
 }
 
 fn decode_parameter(text: &str) -> Cow<'_, str> {
-    if [b'%', b'+'].into_iter().all(|special| position(text.as_bytes(), special).is_none()) {
+    if b"%+".iter().all(|special| position(text.as_bytes(), *special).is_none()) {
         return Cow::Borrowed(text);
     }
     let spaced = text.replace('+', " ");

@@ -100,7 +100,7 @@ pub(super) struct Batch {
     client: Client,
     request: BatchRequest,
     /// One for each pair.
-    states: SmallVec<[State; 1]>,
+    states: SmallVec<State, 1>,
     /// The indices of the pairs that have not been started.
     unstarted: Range<usize>,
     /// The indices of the pairs that start before `unstarted`, because they have waited for their channel.
@@ -240,7 +240,7 @@ impl Batch {
                 let tag = new_tag(io);
                 let Client { principal, from, .. } = &self.client;
                 let opener = Opener::client(io.broker.namespaces(), principal, &name, *from);
-                io.broker.open(&mut io.cx, tag, &name, opener);
+                io.broker.open(&mut io.cx, tag, &name, opener.before_read_or_append());
                 self.absent.insert(name.clone(), Ok(vec![index]));
                 return Some(Awaited::Creation(tag, name));
             }

@@ -104,7 +104,7 @@ impl Connection {
                 State::Closed => return None,
             };
             self.state = result.unwrap_or_else(|error| {
-                self.error = Some(error.to_string()).filter(|_| !error.is_remote());
+                self.error = (!error.is_remote()).then(|| error.to_string());
                 State::Closed
             });
         }

@@ -143,7 +143,7 @@ impl Queue {
     pub(super) fn promote_delayed(&mut self, update: &mut Update) -> Result<()> {
         // The first delayed task on each clock.
         let mut heads: Vec<DelayedRow> = Vec::new();
-        let mut from = Some(Due(0)).filter(|_| self.counts.delayed > 0);
+        let mut from = (self.counts.delayed > 0).then_some(Due(0));
         while let Some(head) = from.map_or(Ok(None), |from| first_delayed(update, from))? {
             heads.push(head);
             from = head.due.next_clock().filter(|_| update.wall_clock.has_format_7());

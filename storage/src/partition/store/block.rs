@@ -123,7 +123,7 @@ impl BlockBuilder {
             self.spans.extend_from_slice(span.end);
         } else {
             if self.is_empty() {
-                self.key = KeyBytes::from_slice(span.key);
+                self.key = KeyBytes::from(span.key);
             }
             let end = if span.is_point() { &[] } else { span.end };
             let header: [u8; HEADER_BYTES] = [length_of(span.key)?, length_of(end)?, u8::from(span.value.is_some())];
@@ -134,7 +134,7 @@ impl BlockBuilder {
             self.spans.extend_from_slice(span.value.unwrap_or_default());
             self.spans.extend_from_slice(end);
         }
-        self.end = KeyBytes::from_slice(span.end);
+        self.end = KeyBytes::from(span.end);
         Ok(())
     }
 

@@ -74,7 +74,7 @@ impl Changes {
         if let Some(value) = self.written.remove(&RowKey::new(key)) {
             self.value_bytes -= value.len();
         }
-        self.hide(KeyBytes::from_slice(key), successor(key));
+        self.hide(KeyBytes::from(key), successor(key));
     }
 
     pub(super) fn remove_range(&mut self, start: &[u8], end: &[u8]) {
@@ -85,7 +85,7 @@ impl Changes {
         for (_, value) in self.written.extract_if(RowKey::new(start)..RowKey::new(end), |_, _| true) {
             self.value_bytes -= value.len();
         }
-        self.hide(KeyBytes::from_slice(start), KeyBytes::from_slice(end));
+        self.hide(KeyBytes::from(start), KeyBytes::from(end));
     }
 
     /// Removes the rows below in a range, and merges it with the ranges that it overlaps or touches.

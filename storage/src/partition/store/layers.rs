@@ -69,8 +69,8 @@ impl Head<'_> {
         if is_passed {
             self.state = State::Exhausted;
             let Some(span) = self.cursor.seek(position, limit, direction)? else { return Ok(false) };
-            self.key = KeyBytes::from_slice(span.key);
-            self.end = KeyBytes::from_slice(span.end);
+            self.key = KeyBytes::from(span.key);
+            self.end = KeyBytes::from(span.end);
             self.state = State::AtSpan;
         }
         Ok(true)
@@ -101,7 +101,7 @@ impl<'a> Layers<'a> {
     ) -> Layers<'a> {
         let head = |cursor| Head { cursor, state: State::Unread, key: KeyBytes::new(), end: KeyBytes::new() };
         let (position, limit) = if direction == Direction::Forward { (start, end) } else { (end, start) };
-        let position = KeyBytes::from_slice(position);
+        let position = KeyBytes::from(position);
         Layers { heads: cursors.map(head).collect(), direction, position, previous: KeyBytes::new(), limit }
     }
 
@@ -113,7 +113,7 @@ impl<'a> Layers<'a> {
     /// Makes a forward scan leave out the keys before `key`.
     pub(super) fn skip_to(&mut self, key: &[u8]) {
         if *self.position < *key {
-            self.position = KeyBytes::from_slice(key);
+            self.position = KeyBytes::from(key);
         }
     }
 
@@ -144,8 +144,8 @@ impl<'a> Layers<'a> {
         }
         let Some(head) = first else { return Ok(None) };
         let value = if first_key >= position { head.cursor.value()? } else { None };
-        self.previous = KeyBytes::from_slice(first_key.max(position));
-        self.position = KeyBytes::from_slice(bound.min(&head.end));
+        self.previous = KeyBytes::from(first_key.max(position));
+        self.position = KeyBytes::from(bound.min(&head.end));
         Ok(Some(Span { key: &self.previous, end: &self.position, value }))
     }
 
@@ -165,8 +165,8 @@ impl<'a> Layers<'a> {
         }
         let Some(head) = last else { return Ok(None) };
         let value = if *head.key >= *bound { head.cursor.value()? } else { None };
-        self.previous = KeyBytes::from_slice(last_end.min(position));
-        self.position = KeyBytes::from_slice(bound.max(&head.key));
+        self.previous = KeyBytes::from(last_end.min(position));
+        self.position = KeyBytes::from(bound.max(&head.key));
         Ok(Some(Span { key: &self.position, end: &self.previous, value }))
     }
 }

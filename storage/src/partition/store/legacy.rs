@@ -90,7 +90,7 @@ impl Legacy {
         let opened = Arc::new(Opened::new(&file, cache, verifies, &Cancellation::default())?);
         let bytes = file.allocated().map_err(store_error)?;
         let listed = StoreFile::new(ADOPTED_LEGACY_FILE.to_owned(), bytes);
-        Ok(Legacy { opened, handle: file, file: listed, start: KeyBytes::from_slice(start) })
+        Ok(Legacy { opened, handle: file, file: listed, start: KeyBytes::from(start) })
     }
 
     /// Opens the file, and makes durable what a killed process may have left in the page cache.
@@ -120,7 +120,7 @@ impl Legacy {
 
     /// Gives up the rows before `start`.
     pub(super) fn cut(&mut self, start: &[u8]) {
-        self.start = KeyBytes::from_slice(start);
+        self.start = KeyBytes::from(start);
     }
 
     pub(super) fn checkpoint(&self) -> Result<Option<Vec<u8>>, StoreError> {

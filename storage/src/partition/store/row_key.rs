@@ -25,7 +25,7 @@ impl RowKey {
         for (place, byte) in head.iter_mut().zip(key) {
             *place = *byte;
         }
-        let long = (key.len() > HEAD_BYTES).then(|| Box::new(KeyBytes::from_slice(key)));
+        let long = (key.len() > HEAD_BYTES).then(|| Box::new(KeyBytes::from(key)));
         RowKey { head, head_len: head_len as u8, long }
     }
 }

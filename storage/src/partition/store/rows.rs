@@ -85,12 +85,12 @@ impl Map for Rows<'_> {
             let changes = Cursor::of_changes(&recent).chain(Cursor::of_changes(self.committing));
             let mut layers = Layers::new(changes.chain(self.version.cursors(self.cache)), start, end, direction);
             loop {
-                let gap_from = KeyBytes::from_slice(layers.position());
+                let gap_from = KeyBytes::from(layers.position());
                 let mut skipped = 0;
                 let mut note_gap = |skipped: usize, gap_to: &[u8]| {
                     self.skipped.set(self.skipped.get() + skipped as u64);
                     if skipped >= SKIPPED_SPANS_MAX {
-                        let (from, to) = (gap_from.clone(), KeyBytes::from_slice(gap_to));
+                        let (from, to) = (gap_from.clone(), KeyBytes::from(gap_to));
                         gaps.push(if is_forward { from..to } else { to..from });
                     }
                 };
@@ -161,7 +161,7 @@ impl Snapshot {
                 rows.push((Blob(span.key.to_vec().into()), Blob(value.to_vec().into())));
             }
         }
-        self.position = KeyBytes::from_slice(layers.position());
+        self.position = KeyBytes::from(layers.position());
         Ok((rows, false))
     }
 }

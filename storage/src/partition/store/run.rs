@@ -46,7 +46,7 @@ impl Run {
     /// Gives up the keys before `start`.
     pub(super) fn cut(&mut self, start: &[u8]) {
         if *self.start < *start {
-            self.start = KeyBytes::from_slice(start);
+            self.start = KeyBytes::from(start);
         }
         self.tables.retain(|table| table.end() > start);
     }

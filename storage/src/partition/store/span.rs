@@ -25,7 +25,7 @@ impl Span<'_> {
 
 /// The first key after `key`.
 pub(super) fn successor(key: &[u8]) -> KeyBytes {
-    let mut next = KeyBytes::from_slice(key);
+    let mut next = KeyBytes::from(key);
     next.push(0);
     next
 }

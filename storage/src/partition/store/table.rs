@@ -127,8 +127,8 @@ impl Table {
         let reader = Reader::open(open_tables, info.name)?;
         let file = StoreFile::new(info.name.to_string(), info.root.end());
         let root = reader.read(info.root)?;
-        let key = KeyBytes::from_slice(root.span(0)?.key);
-        let end = KeyBytes::from_slice(root.span(root.count() - 1)?.end);
+        let key = KeyBytes::from(root.span(0)?.key);
+        let end = KeyBytes::from(root.span(root.count() - 1)?.end);
         Ok(Table { info, reader, file, root, key, end })
     }
 
@@ -218,7 +218,7 @@ impl Table {
                 let end = if number + 1 == index.count() { group_end } else { block.handle.end() };
                 let weight = std::iter::from_fn(|| offsets.next_if(|offset| *offset < end)).count() as u64;
                 if weight > 0 {
-                    samples.push(Sample { weight, key: KeyBytes::from_slice(span.key), expiry: block.first_expiry });
+                    samples.push(Sample { weight, key: KeyBytes::from(span.key), expiry: block.first_expiry });
                 }
             }
         }

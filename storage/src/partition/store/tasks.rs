@@ -213,7 +213,7 @@ impl<'a> Mask<'a> {
     fn hidden_until(&mut self, key: &[u8]) -> Result<Option<&[u8]>, StoreError> {
         if self.span.as_ref().is_some_and(|(_, end)| **end <= *key) {
             self.newer.skip_to(key);
-            self.span = self.newer.next()?.map(|span| (KeyBytes::from_slice(span.key), KeyBytes::from_slice(span.end)));
+            self.span = self.newer.next()?.map(|span| (KeyBytes::from(span.key), KeyBytes::from(span.end)));
         }
         Ok(self.span.as_ref().filter(|(start, _)| **start <= *key).map(|(_, end)| &**end))
     }

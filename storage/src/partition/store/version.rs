@@ -90,7 +90,7 @@ impl Version {
         let manifest = Manifest {
             store,
             runs: self.runs.iter().map(stored).collect(),
-            legacy_start: self.legacy.as_ref().map(|legacy| KeyBytes::from_slice(legacy.start())),
+            legacy_start: self.legacy.as_ref().map(|legacy| KeyBytes::from(legacy.start())),
             checkpoint: self.checkpoint.clone(),
             time: self.time,
         };

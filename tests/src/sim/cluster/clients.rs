@@ -342,7 +342,8 @@ fn api_client_action(world: &mut World, client_index: usize, channels: &[usize])
     }
     let all = world.state.model.channels.len() as u64;
     let target = world.state.random.pick(channels).copied();
-    let any = Some(world.state.random.below(all.max(1)) as usize).filter(|_| all > 0);
+    let drawn = world.state.random.below(all.max(1)) as usize;
+    let any = (all > 0).then_some(drawn);
     let target = if world.state.random.below(4) == 0 { any } else { target };
     let deletes = world.state.plan.deletes;
     let creates = channels.len() < world.state.plan.channels_max;

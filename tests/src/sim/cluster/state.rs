@@ -470,9 +470,8 @@ impl State {
         let State { connections, network, agenda, .. } = self;
         for (conn_index, connection) in connections.iter_mut().enumerate() {
             let Some((a, b)) = connection.route else { continue };
-            for side in 0..2 {
+            for (side, pipe) in connection.pipes.iter_mut().enumerate() {
                 let (from, to) = if side == 0 { (a, b) } else { (b, a) };
-                let pipe = &mut connection.pipes[side];
                 if !pipe.stalled || pipe.is_dropped || network.is_broken(from, to) {
                     continue;
                 }

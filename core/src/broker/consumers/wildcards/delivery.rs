@@ -76,7 +76,7 @@ fn encoded_bytes(pattern: &ChannelName, item: &MatchedItem) -> usize {
 impl Wildcards {
     /// Delivers an item to the subscribers of all patterns that match its name.
     pub(super) fn deliver(&mut self, bus: &mut Bus, item: &MatchedItem) {
-        let mut patterns = SmallVec::<[_; 2]>::new();
+        let mut patterns = SmallVec::<_, 2>::new();
         bus.router.wildcards.for_each_match(&item.name, |interest| {
             patterns.extend(self.patterns.contains(&interest.pattern).then(|| interest.pattern.clone()));
         });

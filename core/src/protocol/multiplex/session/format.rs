@@ -101,6 +101,7 @@ impl PartialEq for Format {
 }
 
 /// What a client has sent in one WebSocket message.
+#[expect(clippy::large_enum_variant, reason = "a box would cost every operation an allocation")]
 pub(in super::super) enum Frame {
     Operation(Parsed),
     /// A payload that can only be parsed with the session, and the function that handles it.

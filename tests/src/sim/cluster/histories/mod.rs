@@ -83,7 +83,7 @@ impl Reader {
 
     /// The subscriber's cursor after skipping any reported gap, or `None` if that is unknown.
     fn cursor_after_gap(&self) -> Option<Cursor> {
-        let lost = self.gap.map_or(Some(0), |lost| lost)?;
+        let lost = self.gap.unwrap_or(Some(0))?;
         self.cursor.clone().map(|(log_id, offset)| (log_id, offset + lost))
     }
 }

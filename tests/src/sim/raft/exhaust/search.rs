@@ -385,9 +385,8 @@ impl Search {
     }
 
     fn disable_crashes(&mut self, state: &mut State) -> Result<(), String> {
-        for id in 0..NODES {
-            let outcome = self.outcome(state.nodes[id], Event::DisableCrashes).map_err(|rule| rule.to_string())?;
-            state.nodes[id] = outcome[0].node;
+        for node in &mut state.nodes {
+            *node = self.outcome(*node, Event::DisableCrashes).map_err(|rule| rule.to_string())?[0].node;
         }
         Ok(())
     }
