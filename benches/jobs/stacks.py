@@ -37,7 +37,7 @@ EXIT_SECONDS_MAX = 10
 SERVER_CORE, CLIENT_CORE = min(os.sched_getaffinity(0)), max(os.sched_getaffinity(0))
 
 
-def spawn(cleanup: contextlib.ExitStack, core: int, command: list[str], **options: Any) -> "subprocess.Popen[str]":
+def spawn(cleanup: contextlib.ExitStack, core: int, command: list[str], **options: Any) -> subprocess.Popen[str]:
     process = subprocess.Popen(["taskset", "-c", str(core), *command], text=True, start_new_session=True, **options)
 
     def end() -> None:
@@ -61,7 +61,7 @@ def free_ports(count: int) -> list[int]:
 @dataclass
 class Servers:
     urls: list[str]
-    processes: "list[subprocess.Popen[str]]"
+    processes: list[subprocess.Popen[str]]
     folder: Path
 
     def file_bytes(self) -> int:

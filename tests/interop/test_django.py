@@ -81,12 +81,11 @@ class Site:
         self.relay = stack.enter_context(Relay(self.url, (self.folder / "secrets/api-token").read_text()))
 
     def _write_samples(self):
-        api = self.run("""python -c 'import django; print("django.tasks" if django.VERSION >= (6, 0) else "django_tasks")'""")
         for sample in examples("django.md", "python") + examples("django.md", "html"):
             is_addition, name = FILE.match(sample).groups()
             (self.folder / name).parent.mkdir(exist_ok=True)
             with (self.folder / name).open("a" if is_addition else "w") as file:
-                file.write(self._local(sample).replace("django.tasks", api))
+                file.write(self._local(sample))
         host = psycopg.conninfo.conninfo_to_dict(self.database.url)["host"]
         # Only a persistent connection can be broken by a restart between two tasks.
         database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "test", "HOST": host, "CONN_MAX_AGE": None}

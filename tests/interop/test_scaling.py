@@ -77,7 +77,7 @@ class Machine:
     def config(self, text: str) -> None:
         (self.folder / "wrs.toml").write_text(text)
 
-    def copy_from(self, other: "Machine") -> None:
+    def copy_from(self, other: Machine) -> None:
         self.config = other.config
         shutil.copytree(other.folder / "secrets", self.folder / "secrets")
 

@@ -25,7 +25,7 @@ from websockets.typing import Subprotocol
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 
 
-def follow(relay: Relay, transport: str, cursor: str) -> Generator[tuple[str, str], None, None]:
+def follow(relay: Relay, transport: str, cursor: str) -> Generator[tuple[str, str]]:
     """Yields the cursor and the data of each message in room:1 after a cursor. Anything but an exact resume fails."""
     channel, query = f"{relay.address}/channels/room:1", f"auth={API_TOKEN}&since={cursor}"
     if transport == "connect":

@@ -417,7 +417,7 @@ def test_only_a_current_request_with_the_right_signature_and_type_is_accepted():
     body = json.dumps({"type": "authorize", "data": {"user": "ada", "claims": {}, "channels": ["room:1", "room:2"]}})
 
     def headers(age=0):
-        at = datetime.datetime.now(datetime.timezone.utc) - datetime.timedelta(seconds=age)
+        at = datetime.datetime.now(datetime.UTC) - datetime.timedelta(seconds=age)
         return {
             "Webhook-Id": "1",
             "Webhook-Timestamp": str(int(at.timestamp())),

@@ -24,9 +24,6 @@ from wrs_client._delivery import publish_once
 from wrs_client._http import Http
 from wrs_client._stream_outbox import StreamOutbox
 
-if sys.version_info < (3, 11):
-    from exceptiongroup import ExceptionGroup
-
 
 def stored(wrs, channel):
     """The messages of a stream, without `writer` and `index`. test_stream_releases.py has a reader that depends on those."""
@@ -348,7 +345,7 @@ def test_stop_cancels_an_asyncio_block_and_nothing_after_it(wrs, caplog, waits):
                 if waits:
                     await asyncio.Event().wait()
             await asyncio.sleep(0.01)
-        return asyncio.current_task().cancelling() if sys.version_info >= (3, 11) else 0
+        return asyncio.current_task().cancelling()
 
     assert asyncio.run(asyncio.wait_for(main(), PATIENCE)) == 0
     assert caplog.text.count("stopped before its block started") == 1
@@ -361,7 +358,6 @@ def test_stop_does_not_swallow_an_exit(wrs):
         sys.exit()
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="Python 3.10 does not count the cancellations of a task.")
 def test_stop_does_not_swallow_a_cancellation_from_outside(wrs):
     channel = unique("stream")
     wrs.relay.close_stream(channel)

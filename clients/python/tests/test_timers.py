@@ -6,7 +6,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from typing import Any
 
 import httpx
@@ -50,7 +50,7 @@ def raising(error: Exception) -> dict[str, Any]:
 @both_clients
 def test_a_timer_is_set_moved_and_cancelled(wrs: Server, kind: Kind) -> None:
     queue, first, second = unique("jobs"), after(40 * DAY), after(365 * DAY)
-    utc = first.astimezone(timezone.utc)
+    utc = first.astimezone(UTC)
     for at, due in [
         (first, first.timestamp()),
         (second.isoformat(), second.timestamp()),

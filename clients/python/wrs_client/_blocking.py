@@ -3,7 +3,7 @@
 import functools
 from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
 from datetime import datetime
-from typing import Any, Concatenate, ParamSpec, TypeVar, overload
+from typing import Any, Concatenate, Self, overload
 
 from ._client import Client
 from ._connections import Connections
@@ -17,11 +17,8 @@ from ._stream import Writer
 from ._work.blocking import work
 from ._work.options import Options
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def _events(follower: Follower) -> Generator[Event, None, None]:
+def _events(follower: Follower) -> Generator[Event]:
     try:
         while event := run(follower.next()):
             yield event
@@ -29,22 +26,24 @@ def _events(follower: Follower) -> Generator[Event, None, None]:
         run(follower.close())
 
 
-def _blocking(method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate["Relay", P], T]:
+def _blocking[**P, T](
+    method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Relay, P], T]:
     @functools.wraps(method)
-    def call(self: "Relay", /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def call(self: Relay, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return run(method(self._client, *args, **kwargs))
 
     return call
 
 
-class Subscription(Generator[Event, None, None]):
+class Subscription(Generator[Event]):
     """The events of a channel. `with` subscribes before its block starts. Otherwise the first iteration does."""
 
     def __init__(self, follower: Follower) -> None:
         self._follower = follower
         self._events = _events(follower)
 
-    def __enter__(self) -> "Subscription":  # noqa: PYI034
+    def __enter__(self) -> Self:
         run(self._follower.open())
         return self
 
@@ -73,7 +72,7 @@ class Feed:
         """A copy of the state after the latest event. It is empty until the first `resync`. Any thread can read it."""
         return self._follower.occupancy
 
-    def __enter__(self) -> "Feed":  # noqa: PYI034
+    def __enter__(self) -> Self:
         self._follower = self._follower.restarted()
         run(self._follower.open())
         return self
@@ -89,7 +88,7 @@ class Feed:
 class Stream(Writer):
     """Writes a stream inside a `with` block, and ends it with the block."""
 
-    def __enter__(self) -> "Stream":  # noqa: PYI034
+    def __enter__(self) -> Self:
         run(self._enter())
         return self
 
@@ -107,7 +106,7 @@ class Relay:
         self._http = Http(self._io, urls, token, retry_for)
         self._client = Client(self._http)
 
-    def __enter__(self) -> "Relay":  # noqa: PYI034
+    def __enter__(self) -> Self:
         self._connections.is_closed = False
         return self
 

@@ -7,14 +7,12 @@ import ssl
 import time
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import httpx
 
 # A load balancer may forget an idle connection without closing it.
 IDLE_SECONDS_MAX = 5
-
-C = TypeVar("C", httpx.Client, httpx.AsyncClient)
 
 
 class Connections:
@@ -48,11 +46,10 @@ def _is_local(host: str) -> bool:
         address = ipaddress.ip_address(host)
     except ValueError:
         return f".{host}".rstrip(".").endswith(".localhost")
-    address = getattr(address, "ipv4_mapped", None) or address
     return address.is_loopback or address.is_unspecified
 
 
-class Clients(Generic[C]):
+class Clients[C: (httpx.Client, httpx.AsyncClient)]:
     """Lends each request an httpx client of its own. Any thread can use this pool.
 
     The pool inside an httpx client compares all of its connections and requests whenever one of them changes. With 16 callers, that takes

@@ -3,10 +3,10 @@
 import re
 import reprlib
 import time
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime
 
-# Before Python 3.11, `fromisoformat` knows neither `Z` nor every length of a fraction.
-RFC_3339 = re.compile(r"(\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d)(\.\d+)?(?:Z|([+-]\d\d:\d\d))", re.ASCII | re.IGNORECASE)
+# `fromisoformat` also accepts other forms of ISO 8601, but no lowercase `z`.
+RFC_3339 = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)", re.ASCII | re.IGNORECASE)
 
 
 def due_time(at: datetime | str | None, delay: object) -> str | None:
@@ -15,13 +15,13 @@ def due_time(at: datetime | str | None, delay: object) -> str | None:
         return None
     if delay is not None:
         raise ValueError("Pass either at or delay, not both.")
-    if isinstance(at, str) and (parts := RFC_3339.fullmatch(at)):
-        at = datetime.fromisoformat(parts[1] + (parts[3] or "+00:00")) + timedelta(seconds=float(parts[2] or 0))
+    if isinstance(at, str) and RFC_3339.fullmatch(at):
+        at = datetime.fromisoformat(at.upper())
     if not isinstance(at, datetime) or at.utcoffset() is None:
         raise ValueError(
             f"at must be a datetime with a time zone, or an RFC 3339 time with an offset. Found {reprlib.repr(at)}."
         )
-    return at.astimezone(timezone.utc).isoformat()
+    return at.astimezone(UTC).isoformat()
 
 
 def seconds_until(due: str) -> float:

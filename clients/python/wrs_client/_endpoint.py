@@ -9,5 +9,5 @@ class Endpoint:
     """The node that the client currently uses comes first."""
     token: str | None = field(repr=False)
 
-    def is_like(self, other: "Endpoint") -> bool:
+    def is_like(self, other: Endpoint) -> bool:
         return self.token == other.token and set(self.urls) == set(other.urls)

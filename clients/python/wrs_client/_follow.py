@@ -2,7 +2,7 @@
 
 import collections
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlencode
 
 from ._errors import RelayError
@@ -17,8 +17,6 @@ HEARTBEAT = "5s"
 OCCUPANCY_PAGE = 1000
 FINAL_CODES_FROM = 4400
 STREAM_CLOSED = 4410
-
-T = TypeVar("T")
 
 
 class Follower:
@@ -62,7 +60,7 @@ class Follower:
         if frames := self._frames:
             await frames.interrupt()
 
-    async def _as_reader(self, read: Callable[[], Awaitable[T]]) -> T:
+    async def _as_reader[T](self, read: Callable[[], Awaitable[T]]) -> T:
         # The reader and `close` each set their own flag before they look at the other's, so at least one of them disconnects.
         self._is_reading = True
         try:
@@ -195,7 +193,7 @@ class FeedFollower(Follower):
         # `copy` is atomic, and the inner dictionaries are replaced instead of changed, so any thread can call this.
         return self._occupancy.copy()
 
-    def restarted(self) -> "FeedFollower":
+    def restarted(self) -> FeedFollower:
         """This follower, or a new one from the same position if it has ended."""
         return FeedFollower(self._http, self._channel, self._since) if self._has_ended else self
 

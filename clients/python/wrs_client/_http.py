@@ -10,7 +10,7 @@ import random
 import re
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 from urllib.parse import quote
 
 import httpx
@@ -31,7 +31,6 @@ BACKOFF_SECONDS_MIN = 0.1
 BACKOFF_SECONDS_MAX = 5.0
 
 log = logging.getLogger("wrs_client")
-T = TypeVar("T")
 Needs = Literal["json", "success", "data"]
 """What the body of a success must have. `success` is the `message` of wrs, and `data` is the field of that name."""
 _encoder = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
@@ -115,13 +114,13 @@ class Http:
         index = self._current
         return Endpoint((*self._urls[index:], *self._urls[:index]), self._token)
 
-    def with_io(self, io: Io) -> "Http":
+    def with_io(self, io: Io) -> Http:
         """A client for the same nodes and token that uses other connections."""
         other = copy.copy(self)
         other.io = io
         return other
 
-    def ignoring(self, warnings: tuple[str, ...]) -> "Http":
+    def ignoring(self, warnings: tuple[str, ...]) -> Http:
         """A copy that does not log the warnings with these beginnings."""
         other = copy.copy(self)
         other._expected_warnings = warnings
@@ -212,7 +211,7 @@ class Http:
             lambda: self.send(method, path, body, needs=needs, in_loop=in_loop), repeatable=repeatable
         )
 
-    async def retry(
+    async def retry[T](
         self,
         attempt: Callable[[], Awaitable[T]],
         *,
@@ -243,7 +242,7 @@ class Http:
                     raise uncertain or error from None
             await self.io.sleep(delay)
 
-    async def open(self, path: str) -> "Frames":
+    async def open(self, path: str) -> Frames:
         """Starts a streaming response, for a loop that reconnects."""
         index = self._current
         with self._node(index, in_loop=True) as url:
@@ -308,7 +307,7 @@ class Frames:
     async def next(self) -> dict[str, Any]:
         try:
             frame = dict(json.loads(await self._lines.next() or ""))
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             if self._has_read_frame:
                 raise RelayError("The server ended the stream.", code="no-response") from None
             raise unexpected_body(self._lines.response.status_code, "GET", self._url) from None

@@ -49,7 +49,7 @@ class Io(Protocol):
 
     async def sleep(self, seconds: float) -> None: ...
 
-    def separate(self, connections: Connections) -> AbstractAsyncContextManager["Io"]:
+    def separate(self, connections: Connections) -> AbstractAsyncContextManager[Io]:
         """I/O of the same kind for other nodes. Its connections are closed at the end of the block."""
 
     def flag(self) -> Flag:

@@ -11,7 +11,7 @@ from ._connections import Clients, Connections
 from ._io import REQUESTS_MAX, OnEnd
 
 # An event loop keeps only weak references to its tasks.
-_jobs: set["asyncio.Task[Any]"] = set()
+_jobs: set[asyncio.Task[Any]] = set()
 
 
 class _Flag:
@@ -76,7 +76,7 @@ class _Pool:
         for client in self._clients.take_expired():
             await client.aclose()
 
-    async def _close_with_loop(self) -> AsyncGenerator[None, None]:
+    async def _close_with_loop(self) -> AsyncGenerator[None]:
         """A loop closes its unfinished generators when it shuts down. asyncio has no other hook for that."""
         try:
             yield
@@ -127,7 +127,7 @@ class AsyncIo:
         await asyncio.sleep(seconds)
 
     @contextlib.asynccontextmanager
-    async def separate(self, connections: Connections) -> AsyncIterator["AsyncIo"]:
+    async def separate(self, connections: Connections) -> AsyncIterator[AsyncIo]:
         io = AsyncIo(connections)
         try:
             yield io
@@ -138,7 +138,7 @@ class AsyncIo:
         return _Flag()
 
     def spawn(self, job: Coroutine[Any, Any, None], on_end: OnEnd) -> None:
-        def end(ended: "asyncio.Task[None]") -> None:
+        def end(ended: asyncio.Task[None]) -> None:
             _jobs.discard(ended)
             on_end(asyncio.CancelledError() if ended.cancelled() else ended.exception())
 

@@ -7,17 +7,15 @@ import socket
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 
 from ._connections import Clients, Connections
 from ._io import REQUESTS_MAX, OnEnd
 
-T = TypeVar("T")
 
-
-def run(coroutine: Coroutine[Any, Any, T]) -> T:
+def run[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Runs logic that uses `BlockingIo` in the calling thread. Nothing suspends it, so one step completes it."""
     try:
         coroutine.send(None)
@@ -155,7 +153,7 @@ class BlockingIo:
         time.sleep(seconds)  # noqa: ASYNC251
 
     @contextlib.asynccontextmanager
-    async def separate(self, connections: Connections) -> AsyncIterator["BlockingIo"]:
+    async def separate(self, connections: Connections) -> AsyncIterator[BlockingIo]:
         with contextlib.closing(BlockingIo(connections)) as io:
             yield io
 

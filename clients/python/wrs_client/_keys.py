@@ -67,7 +67,7 @@ class PublisherPool:
         self._idle = {}
 
 
-_pools: "weakref.WeakSet[PublisherPool]" = weakref.WeakSet()
+_pools: weakref.WeakSet[PublisherPool] = weakref.WeakSet()
 
 
 def _clear_pools() -> None:

@@ -1,7 +1,7 @@
 """The asyncio client."""
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from typing import Any
+from typing import Any, Self
 
 from ._client import Client
 from ._connections import Connections
@@ -15,7 +15,7 @@ from ._work.event_loop import work
 from ._work.options import Options
 
 
-async def _events(follower: Follower) -> AsyncGenerator[Event, None]:
+async def _events(follower: Follower) -> AsyncGenerator[Event]:
     """If the caller stops early, the event loop closes this when it is garbage collected."""
     try:
         while event := await follower.next():
@@ -24,14 +24,14 @@ async def _events(follower: Follower) -> AsyncGenerator[Event, None]:
         await follower.close()
 
 
-class AsyncSubscription(AsyncGenerator[Event, None]):
+class AsyncSubscription(AsyncGenerator[Event]):
     """The events of a channel. `async with` subscribes before its block starts. Otherwise the first iteration does."""
 
     def __init__(self, follower: Follower) -> None:
         self._follower = follower
         self._events = _events(follower)
 
-    async def __aenter__(self) -> "AsyncSubscription":  # noqa: PYI034
+    async def __aenter__(self) -> Self:
         await self._follower.open()
         return self
 
@@ -60,7 +60,7 @@ class AsyncFeed:
         """A copy of the state after the latest event. It is empty until the first `resync`."""
         return self._follower.occupancy
 
-    async def __aenter__(self) -> "AsyncFeed":  # noqa: PYI034
+    async def __aenter__(self) -> Self:
         self._follower = self._follower.restarted()
         await self._follower.open()
         return self
@@ -68,7 +68,7 @@ class AsyncFeed:
     async def __aexit__(self, *_: object) -> None:
         await self._follower.close()
 
-    def __aiter__(self) -> AsyncGenerator[Event, None]:
+    def __aiter__(self) -> AsyncGenerator[Event]:
         self._follower = self._follower.restarted()
         return AsyncSubscription(self._follower)
 
@@ -85,7 +85,7 @@ class AsyncRelay(Client):
         self._io = AsyncIo(self._connections)
         super().__init__(Http(self._io, urls, token, retry_for))
 
-    async def __aenter__(self) -> "AsyncRelay":  # noqa: PYI034
+    async def __aenter__(self) -> Self:
         self._connections.is_closed = False
         return self
 

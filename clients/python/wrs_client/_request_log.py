@@ -3,9 +3,6 @@
 import contextvars
 import logging
 from collections.abc import Awaitable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 _is_own_request = contextvars.ContextVar("wrs_client.is_own_request", default=False)
 _httpx_log = logging.getLogger("httpx")
@@ -14,7 +11,7 @@ _httpx_log.addFilter(
 )
 
 
-async def logged_only_at_debug(request: Awaitable[T]) -> T:
+async def logged_only_at_debug[T](request: Awaitable[T]) -> T:
     _is_own_request.set(True)
     try:
         return await request

@@ -46,7 +46,7 @@ def refusal(response: httpx.Response, method: str, url: str) -> RelayError:
     """The error for a response without success."""
     try:
         problem = dict(json.loads(response.content))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         problem = {}
     status, headers = response.status_code, response.headers
     message, code = _text(problem.get("message")), _text(problem.get("code"))

@@ -4,7 +4,7 @@ import math
 import numbers
 import re
 import time
-from datetime import timedelta, timezone
+from datetime import UTC, timedelta
 from decimal import Decimal
 from email.utils import parsedate_to_datetime
 
@@ -49,4 +49,4 @@ def _seconds(delay: object) -> float:
     if not HTTP_DATE.fullmatch(text):
         return math.nan
     date = parsedate_to_datetime(text)
-    return date.replace(tzinfo=date.tzinfo or timezone.utc).timestamp() - time.time()
+    return date.replace(tzinfo=date.tzinfo or UTC).timestamp() - time.time()

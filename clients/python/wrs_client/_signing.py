@@ -95,7 +95,7 @@ def _verified(secret: str, headers: Headers, body: bytes, *types: str) -> tuple[
         request = json.loads(body)
         if request["type"] in types:
             return request["type"], request["data"]
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         pass
     raise SignatureError(f"Expected a JSON request of the type {' or '.join(types)}.")
 

@@ -47,9 +47,7 @@ def _is_caused_by_stop(error: BaseException | None, depth: int = 0) -> bool:
         return False
     if isinstance(error, StreamClosed):
         return error.reason == "stopped"
-    # Python 3.10 has exception groups only as a backport.
-    members = getattr(error, "exceptions", None)
-    causes = members if isinstance(members, tuple) and members else (error.__cause__,)
+    causes = error.exceptions if isinstance(error, BaseExceptionGroup) else (error.__cause__,)
     return all(_is_caused_by_stop(cause, depth + 1) for cause in causes)
 
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-import sys
+from typing import Self
 
 from ._observed_event import ObservedEvent
 from ._stream import Writer
@@ -16,19 +16,17 @@ class _Canceller:
         if task is None:
             raise RuntimeError("Use the stream inside an asyncio task.")
         self._task = task
-        self._earlier_requests = task.cancelling() if sys.version_info >= (3, 11) else 0
+        self._earlier_requests = task.cancelling()
         self._is_active = True
         self._has_cancelled = False
         self._observation = contextlib.ExitStack()
         self._observation.enter_context(event.observed_by(self._schedule))
 
     def close(self) -> bool:
-        """Returns whether this alone has cancelled the task. Python 3.10 cannot tell whether something else has done so too."""
+        """Returns whether this alone has cancelled the task."""
         self._is_active = False
         self._observation.close()
-        if self._has_cancelled and sys.version_info >= (3, 11):
-            return self._task.uncancel() <= self._earlier_requests
-        return self._has_cancelled
+        return self._has_cancelled and self._task.uncancel() <= self._earlier_requests
 
     def _schedule(self) -> None:
         # A callback of the loop runs while the task waits, so the cancellation arrives inside the block or not at all.
@@ -45,7 +43,7 @@ class AsyncStream(Writer):
 
     _canceller: _Canceller
 
-    async def __aenter__(self) -> "AsyncStream":  # noqa: PYI034
+    async def __aenter__(self) -> Self:
         await self._enter()
         self._canceller = _Canceller(self._cancelled)
         return self

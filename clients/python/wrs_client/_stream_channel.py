@@ -33,7 +33,7 @@ def _fields_of(message: dict[str, Any]) -> dict[str, Any]:
     """Other programs can publish anything to the channel."""
     try:
         fields = json.loads(message["data"])
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return fields if isinstance(fields, dict) else {}
 

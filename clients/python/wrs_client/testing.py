@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
-from typing import IO, Any, cast
+from typing import IO, Any, Self, cast
 
 from ._blocking import Relay
 from ._signing import sign_token
@@ -47,13 +47,13 @@ class Server:
         self._process: _Process | None = None
         self._owner_pid: int | None = None
 
-    def __enter__(self) -> "Server":  # noqa: PYI034
+    def __enter__(self) -> Self:
         return self.start()
 
     def __exit__(self, *_: object) -> None:
         self.stop()
 
-    def start(self) -> "Server":
+    def start(self) -> Self:
         """Returns when the server is ready."""
         if self._owner_pid is not None:
             raise RuntimeError("The server is already running.")

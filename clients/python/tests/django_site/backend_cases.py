@@ -14,6 +14,7 @@ import pytest
 import respx
 import site_tasks
 from django.conf import settings
+from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
 from django.test import SimpleTestCase, override_settings
 from django.utils import timezone
 from site_tasks import (
@@ -28,7 +29,6 @@ from site_tasks import (
 )
 from support import PATIENCE, Process, until, working
 from wrs_client import Nack, Relay, RelayError
-from wrs_client.django._api import InvalidTask, TaskResultDoesNotExist
 from wrs_client.django._handler import Handler
 from wrs_client.django._invocation import read_invocation
 from wrs_client.django.testing import run_tasks, task_server

@@ -62,7 +62,6 @@ def test_check_reports_a_wrong_option(params, options, text):
 
 def test_check_warns_of_a_missing_app_and_of_two_task_apis(monkeypatch):
     assert checks.run_checks() == []
-    monkeypatch.setattr("wrs_client.django._checks.IS_BUILT_IN", True)
     monkeypatch.setitem(sys.modules, "django_tasks", sys.modules.get("django_tasks"))
     with override_settings(INSTALLED_APPS=[]):
         assert [message.id for message in checks.run_checks()] == ["wrs.W001", "wrs.W002"]

@@ -1,18 +1,13 @@
 """Which messages may run a function. tests/interop/test_django.py has the cases that need a server with schedules."""
 
-import django
 import pytest
 from django.core import signing
+from django.tasks import default_task_backend
 from django.test import override_settings
 from site_tasks import echo
 from support import tasks
 from wrs_client import Nack, Relay, RelayError
 from wrs_client.django.testing import run_tasks
-
-if django.VERSION >= (6, 0):
-    from django.tasks import default_task_backend
-else:
-    from django_tasks import default_task_backend
 
 RUN = {"due": 1798768800000}
 

@@ -2,7 +2,7 @@
 
 import django
 import pytest
-from wrs_client.django._api import signals
+from django.tasks import signals
 from wrs_client.django.testing import task_server
 
 django.setup()

@@ -4,14 +4,9 @@ import asyncio
 import os
 import sys
 
-import django
 from django.apps import apps
+from django.tasks import task
 from wrs_client import Nack, Release
-
-if django.VERSION >= (6, 0):
-    from django.tasks import task
-else:
-    from django_tasks import task
 
 
 class Refused(Exception):

@@ -31,7 +31,7 @@ class Attempt:
         handlers: Handlers,
         received_at: float,
         seconds: float,
-        on_end: Callable[["Attempt", Outcome], None],
+        on_end: Callable[[Attempt, Outcome], None],
     ) -> None:
         cancellation = Cancellation(leased_from)
         self.call = Call(

@@ -12,6 +12,9 @@ from .options import Handler, Options, check_handler
 from .threads import ThreadHandlers
 from .worker import Worker
 
+# Most programs do not need `multiprocessing`, which takes time to import.
+lazy from .processes import ProcessHandlers
+
 # A signal that reaches another thread, or any on Windows, does not end a wait. Its handler runs only after that.
 SIGNAL_CHECK_SECONDS = 0.1
 
@@ -50,7 +53,4 @@ def _handlers(handler: Handler, options: Options) -> Handlers:
         raise ValueError(
             "processes does not work with gevent's monkey patching. Use concurrency, or do not patch this program."
         )
-    # Most programs do not need `multiprocessing`, which takes time to import.
-    from .processes import ProcessHandlers
-
     return ProcessHandlers(handler, options.processes, options.max_tasks_per_process, options.results)

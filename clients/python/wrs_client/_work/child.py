@@ -58,7 +58,7 @@ def main(connection: Any, pickled_handler: bytes, stores_results: bool) -> None:
             connection.send(outcome)
 
 
-def _receive(connection: Any, tasks: "queue.SimpleQueue[tuple[Task, Cancellation] | None]") -> None:
+def _receive(connection: Any, tasks: queue.SimpleQueue[tuple[Task, Cancellation] | None]) -> None:
     cancellation = Cancellation()
     with contextlib.suppress(EOFError, OSError):
         while (message := connection.recv()) is not None:

@@ -80,7 +80,7 @@ class _Loop:
         with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(function, *arguments)
 
-    def create_task(self, coroutine: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    def create_task(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = self._loop.create_task(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._on_task_done)
@@ -117,7 +117,7 @@ class _Loop:
                 task.cancel()
         self._end_canary_if_idle()
 
-    def _on_task_done(self, task: "asyncio.Task[None]") -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         self._end_canary_if_idle()
 
@@ -140,7 +140,7 @@ class _Running:
 
 
 @types.coroutine
-def _until_abandoned(awaitable: Awaitable[None], is_abandoned: Callable[[], bool]) -> Generator[Any, None, None]:
+def _until_abandoned(awaitable: Awaitable[None], is_abandoned: Callable[[], bool]) -> Generator[Any]:
     """Awaits `awaitable`, but does not resume it once it is abandoned. `asyncio.run` would wait forever for a task that ignores cancellations."""
     steps = awaitable.__await__()
     resume: Callable[[], Any] = steps.__next__
@@ -220,7 +220,7 @@ class TaskHandlers:
         if running and running.task and not self._loop.is_shutting_down:
             running.was_interrupted = running.task.cancel()
 
-    def _on_done(self, running: _Running, task: "asyncio.Task[None]") -> None:
+    def _on_done(self, running: _Running, task: asyncio.Task[None]) -> None:
         # The task may have been cancelled before its first step, or have raised `KeyboardInterrupt`.
         if not task.cancelled():
             task.exception()
@@ -261,7 +261,7 @@ class TaskHandlers:
                     ):
                         result = await (result if inspect.isawaitable(result) else asyncio.wrap_future(result))
                 check_not_generator(result)
-            except (KeyboardInterrupt, GeneratorExit):
+            except KeyboardInterrupt, GeneratorExit:
                 raise
             except BaseException as error:  # noqa: BLE001
                 running.outcome = record_exception(

@@ -4,11 +4,8 @@ import collections
 import functools
 import threading
 from collections.abc import Callable
-from typing import TypeVar
 
 from .thread_pool import ThreadPool
-
-T = TypeVar("T")
 
 
 class Inbox:
@@ -40,14 +37,14 @@ class Sender:
         self._inbox = inbox
         self._pool = ThreadPool("wrs_client-request", size)
 
-    def send(self, request: Callable[[], T], on_result: Callable[[T | Exception], None]) -> None:
+    def send[T](self, request: Callable[[], T], on_result: Callable[[T | Exception], None]) -> None:
         """Raises `RuntimeError` if no thread can be started."""
         self._pool.submit(functools.partial(self._make, request, on_result))
 
     def close(self) -> None:
         self._pool.close()
 
-    def _make(self, request: Callable[[], T], on_result: Callable[[T | Exception], None]) -> Callable[[], None]:
+    def _make[T](self, request: Callable[[], T], on_result: Callable[[T | Exception], None]) -> Callable[[], None]:
         result: T | Exception
         try:
             result = request()

@@ -67,7 +67,7 @@ class _Child:
                     self.kill()
                     return False
             reason = self._connection.recv()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             reason = f"It {self.stop()}. The program must call `work` under `if __name__ == '__main__':`."
             # Blocking these signals until the child is ready would also block them in the programs that its imports start.
             if -(self._process.exitcode or 0) in NUMBERS:
@@ -95,7 +95,7 @@ class _Child:
                     return INTERRUPTED
             outcome: Outcome = self._connection.recv()
             return outcome
-        except (EOFError, OSError):
+        except EOFError, OSError:
             error = f"The handler's process {self.stop()}"
             log.error("Task %s failed in attempt %d. %s.", task_label(call.task), call.task.attempt, error)
             return Outcome("nack", error) if kill_at == math.inf else INTERRUPTED

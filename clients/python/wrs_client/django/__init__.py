@@ -1,4 +1,4 @@
-"""A backend for Django's Tasks API. It needs Django 6, or Django 5.2 with the package django-tasks."""
+"""A backend for Django's Tasks API. It needs Django 6.1 or later."""
 
 from ._backend import Backend
 from ._handler import TaskContext

@@ -1,17 +1,19 @@
 """Enqueues Django's tasks, and looks up their results."""
 
-# mypy: disable-error-code="import-untyped"
-
 import contextvars
 import functools
 import math
 import time
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, cast
 
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
+from django.tasks import signals, task_backends
+from django.tasks.backends.base import BaseTaskBackend
+from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
 from django.utils.crypto import constant_time_compare, get_random_string
+from django.utils.json import normalize_json
 
 from .._blocking import Relay
 from .._errors import RelayError
@@ -20,18 +22,10 @@ from .._http import node_urls
 from .._responses import ForeignResponse
 from .._retry_delay import SECONDS_MAX
 from . import _transactions
-from ._api import (
-    BaseTaskBackend,
-    InvalidTask,
-    Task,
-    TaskResultDoesNotExist,
-    normalize_json,
-    signals,
-    task_backends,
-)
 from ._checks import check_backend, connection_problems, queue_name_problem
 from ._invocation import (
     CHANNEL_PREFIX,
+    AnyTask,
     Invocation,
     UntrustedMessage,
     import_task,
@@ -101,10 +95,10 @@ class Backend(BaseTaskBackend):
         """The path of each schedule's task."""
         return dict(self.options.get("SCHEDULES", {}))
 
-    def check(self, **kwargs: Any) -> Iterable[checks.CheckMessage]:
+    def check(self, **kwargs: Any) -> list[checks.CheckMessage]:
         return list(check_backend(self.alias, self._params))
 
-    def enqueue(self, task: "Task[..., Any]", args: Any, kwargs: Any) -> Result:
+    def enqueue(self, task: AnyTask, args: Any, kwargs: Any) -> Result:  # type: ignore[override]
         """Returns once the task is on disk, or raises `RelayError`. Inside a transaction, the commit starts the task, and a rollback cancels it."""
         self.validate_task(task)
         _check_runnable(task)
@@ -112,8 +106,8 @@ class Backend(BaseTaskBackend):
         run_after = None if task.run_after is None else math.ceil(task.run_after.timestamp() * 1000)
         invocation = Invocation(
             path=task.module_path,
-            args=normalize_json(args),
-            kwargs=normalize_json(kwargs),
+            args=cast("list[Any]", normalize_json(args)),
+            kwargs=cast("dict[str, Any]", normalize_json(kwargs)),
             queue=task.queue_name,
             enqueued_at=now,
             run_after=run_after,
@@ -181,7 +175,7 @@ def load_result(alias: str, invocation: Invocation, cursor: str | None) -> Resul
     return new_result(task, alias, invocation, cursor)
 
 
-def _check_runnable(task: "Task[..., Any]") -> None:
+def _check_runnable(task: AnyTask) -> None:
     """Refuses a task that no worker could run. `validate_task` cannot do that, because it runs before the module has the task."""
     if problem := queue_name_problem(task.queue_name):
         raise InvalidTask(problem)
@@ -193,7 +187,7 @@ def _check_runnable(task: "Task[..., Any]") -> None:
         raise InvalidTask(f"A worker cannot import the task: {error}") from error
 
 
-def _delay(task: "Task[..., Any]") -> float | None:
+def _delay(task: AnyTask) -> float | None:
     """A delay is on the wall clock too. Unlike `at`, it also works during a rolling upgrade from 0.10."""
     if task.run_after is None:
         return None

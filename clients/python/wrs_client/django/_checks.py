@@ -1,7 +1,5 @@
 """What `manage.py check` reports about an entry of TASKS. It sends no request, because it also runs where wrs is unreachable."""
 
-# mypy: disable-error-code="import-untyped"
-
 import inspect
 import sys
 from collections.abc import Iterator, Mapping
@@ -12,7 +10,6 @@ from django.apps import apps
 from django.core import checks
 
 from .._http import node_urls
-from ._api import IS_BUILT_IN
 from ._invocation import QUEUE_NAME, import_task
 
 KEYS = ("BACKEND", "QUEUES", "OPTIONS")
@@ -32,7 +29,7 @@ def check_backend(alias: str, params: Mapping[str, Any]) -> Iterator[checks.Chec
         yield checks.Warning(
             "The command wrs_worker needs 'wrs_client.django' in INSTALLED_APPS.", obj=where, id="wrs.W001"
         )
-    if IS_BUILT_IN and "django_tasks" in sys.modules:
+    if "django_tasks" in sys.modules:
         text = "Import django.tasks instead of django_tasks. The backend uses Django's own signals and exceptions."
         yield checks.Warning(text, obj=where, id="wrs.W002")
 
@@ -52,7 +49,7 @@ def connection_problems(options: Mapping[str, Any]) -> Iterator[str]:
 def _are_urls(value: Any) -> bool:
     try:
         return all(httpx.URL(url).host for url in node_urls(value))
-    except (ValueError, TypeError, AttributeError, httpx.InvalidURL):
+    except ValueError, TypeError, AttributeError, httpx.InvalidURL:
         return False
 
 

@@ -1,17 +1,18 @@
 """Runs one attempt at a Django task as the handler of a worker, and sends Django's signals around it."""
 
-# mypy: disable-error-code="import-untyped"
-
 import sys
 import traceback
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import django
 from django.apps import apps
 from django.conf import settings
 from django.core import checks
+from django.tasks import signals
+from django.tasks.base import TaskError, TaskResultStatus
 from django.utils import timezone
+from django.utils.json import normalize_json
 
 from .._blocking import Stream
 from .._cancellation import Cancellation
@@ -22,15 +23,19 @@ from .._http import log, schedule_path
 from .._io_blocking import run
 from .._retry_delay import is_release
 from .._work.failure import error_text
-from . import _api
-from ._api import TaskError, TaskResultStatus, normalize_json, signals
 from ._backend import Backend, get_backend, is_in_worker, load_result
 from ._invocation import Invocation, UntrustedMessage, read_invocation
 from ._result import Result, plain_error, set_attempt, update
 
+# Django's class is generic only in its type stubs.
+if TYPE_CHECKING:
+    _Base = django.tasks.TaskContext[..., Any]
+else:
+    _Base = django.tasks.TaskContext
+
 
 @dataclass(frozen=True, kw_only=True)
-class TaskContext(_api.TaskContext):
+class TaskContext(_Base):  # type: ignore[misc]  # The stubs omit that Django's class is frozen.
     """The first argument of a task with `takes_context`."""
 
     wrs_task: WrsTask

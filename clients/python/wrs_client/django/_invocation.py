@@ -4,8 +4,6 @@ The right to send to a queue is not the right to run any function. A function's 
 a valid signature. wrs cannot sign the run of a schedule, so that run gets its path from the settings, and has no arguments.
 """
 
-# mypy: disable-error-code="import-untyped"
-
 import json
 import re
 from collections.abc import Mapping
@@ -13,12 +11,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from django.core import signing
+from django.tasks import Task
 from django.utils.module_loading import import_string
 
 from .._events import Task as WrsTask
 from .._events import TaskInfo
 from .._http import to_json
-from ._api import Task
 
 CHANNEL_PREFIX = "jobs:"
 # A channel's name has at most 200 bytes. A colon would make the id of a result ambiguous.
@@ -27,6 +25,9 @@ QUEUE_NAME = re.compile(r"[A-Za-z0-9_.@|=+~-]{1,195}")
 NAME_LENGTH_MAX = 64
 # It keeps a value that the application signs for another purpose from being a valid task.
 SALT = "wrs_client.django"
+
+# Django's class is generic only in its type stubs. Unlike an annotation, an alias is not evaluated by `inspect.signature`.
+type AnyTask = Task[..., Any]
 
 
 class UntrustedMessage(Exception):
@@ -90,11 +91,11 @@ def read_invocation(message: WrsTask | TaskInfo, queue: str, schedules: Mapping[
 def _due(message: WrsTask | TaskInfo) -> int:
     try:
         return int(message.json()["due"])
-    except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
+    except ValueError, TypeError, KeyError, OverflowError, RecursionError:
         raise UntrustedMessage(f"The run of the schedule {message.name} has no due time.") from None
 
 
-def import_task(path: str) -> "Task[..., Any]":
+def import_task(path: str) -> AnyTask:
     task = import_string(path)
     if not isinstance(task, Task):
         raise ImportError(f"{path} is not decorated with @task.")  # noqa: TRY004

@@ -1,18 +1,16 @@
 """Translates a task of wrs into Django's `TaskResult`."""
 
-# mypy: disable-error-code="import-untyped"
-
 import builtins
 import enum
 import re
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 from django.conf import settings
+from django.tasks.base import TaskError, TaskResult, TaskResultStatus
 
 from .._events import TaskInfo
-from ._api import Task, TaskError, TaskResult, TaskResultStatus
-from ._invocation import QUEUE_NAME, Invocation
+from ._invocation import QUEUE_NAME, AnyTask, Invocation
 
 RESULT_ID = re.compile(rf"(?P<queue>{QUEUE_NAME.pattern}):(?P<cursor>[\w-]{{1,64}})(:\w+)?", re.ASCII)
 # Django counts attempts by their workers, and wrs knows at most the last of those.
@@ -27,9 +25,9 @@ STATUSES = {
     "replaced": TaskResultStatus.FAILED,
 }
 
-# Django's own class is not generic.
+# Django's class is generic only in its type stubs.
 if TYPE_CHECKING:
-    _Base = TaskResult[Any]
+    _Base = TaskResult[..., Any]
 else:
     _Base = TaskResult
 
@@ -54,12 +52,12 @@ def result_id_of(invocation: Invocation, cursor: str | None) -> str:
     return ":".join(part for part in (invocation.queue, cursor, invocation.nonce) if part)
 
 
-def new_result(task: "Task[..., Any]", alias: str, invocation: Invocation, cursor: str | None) -> Result:
+def new_result(task: AnyTask, alias: str, invocation: Invocation, cursor: str | None) -> Result:
     """The result of a task that has not started."""
     return Result(
         task=task,
         id=result_id_of(invocation, cursor),
-        status=TaskResultStatus("READY"),
+        status=TaskResultStatus.READY,
         enqueued_at=to_datetime(invocation.enqueued_at),
         started_at=None,
         last_attempted_at=None,
@@ -96,9 +94,7 @@ def set_stored_state(result: Result, stored: TaskInfo) -> None:
 
 def to_datetime(milliseconds: int | None) -> datetime | None:
     return (
-        None
-        if milliseconds is None
-        else datetime.fromtimestamp(milliseconds / 1000, timezone.utc if settings.USE_TZ else None)
+        None if milliseconds is None else datetime.fromtimestamp(milliseconds / 1000, UTC if settings.USE_TZ else None)
     )
 
 

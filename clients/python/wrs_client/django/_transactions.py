@@ -4,13 +4,11 @@ The task is stored at once with a delay, which the commit ends. `enqueue` can th
 its commit loses no task.
 """
 
-# mypy: disable-error-code="import-untyped"
-
 import functools
 import itertools
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -45,7 +43,7 @@ class PendingTask:
     first_polled_at: float | None = None
     number: int = field(default_factory=lambda: next(_sequence))
     process: int = field(default_factory=os.getpid)
-    uncommitted: set["_Observer"] = field(default_factory=set)
+    uncommitted: set[_Observer] = field(default_factory=set)
     """The connections that can still cancel the task."""
 
 
@@ -179,7 +177,7 @@ def _is_certain_rollback(error: BaseException) -> bool:
 
 def open_transactions() -> list[Any]:
     """This thread's connections that are inside `atomic`, apart from the blocks of a `TestCase` itself."""
-    opened = connections.all(initialized_only=True)
+    opened: Iterable[Any] = connections.all(initialized_only=True)
     return [each for each in opened if not all(block._from_testcase for block in each.atomic_blocks)]
 
 

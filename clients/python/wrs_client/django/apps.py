@@ -1,7 +1,5 @@
 """The app that provides `manage.py wrs_worker`."""
 
-# mypy: disable-error-code="import-untyped", allow-subclassing-any
-
 from django.apps import AppConfig
 
 

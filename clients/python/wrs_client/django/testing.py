@@ -1,7 +1,5 @@
 """Runs Django's tasks in a test, against a private wrs."""
 
-# mypy: disable-error-code="import-untyped", allow-subclassing-any
-
 import contextlib
 import contextvars
 import os
@@ -10,6 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from django.conf import settings
+from django.tasks import task_backends
 from django.test import override_settings
 from django.test.utils import TestContextDecorator
 
@@ -20,7 +19,6 @@ from .._retry_delay import is_release
 from .._work.requests import Requests
 from .._work.threads import call_handler
 from ..testing import Server
-from ._api import task_backends
 from ._backend import Backend, get_backend
 from ._handler import Handler
 from ._invocation import CHANNEL_PREFIX
@@ -51,7 +49,7 @@ class task_server(TestContextDecorator):
         self._config = config
         self._entered: list[contextlib.AbstractContextManager[Server]] = []
 
-    def __enter__(self) -> Server:
+    def __enter__(self) -> Server:  # type: ignore[override]
         return self.enable()
 
     def enable(self) -> Server:

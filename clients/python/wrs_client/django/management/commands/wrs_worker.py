@@ -1,7 +1,5 @@
 """`manage.py wrs_worker`: runs one worker for each queue, and ends them together."""
 
-# mypy: disable-error-code="import-untyped", allow-subclassing-any
-
 import threading
 from argparse import ArgumentParser
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
