@@ -13,6 +13,7 @@ import threading
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import TYPE_CHECKING
 
 import pytest
 from support import (
@@ -27,6 +28,9 @@ from support import (
 )
 from wrs_client import AsyncRelay, Nack, Relay, RelayError, Task
 from wrs_client.testing import Server, ServerError
+
+if TYPE_CHECKING:
+    from wrs_client import Task as CheckedTask
 
 
 class Incomplete(Nack):
@@ -65,6 +69,19 @@ def test_a_handler_that_cannot_run_ends_the_worker_and_uses_no_attempt(wrs, kind
     with pytest.raises(TypeError, match="handler"):
         work(kind, wrs, jobs, handler, concurrency=2, stop=threading.Event())
     assert tasks(wrs, jobs) == [("ready", 0)] * 3
+
+
+@both_clients
+def test_a_handler_can_be_annotated_with_a_name_that_only_a_type_checker_imports(wrs, kind):
+    jobs, ran = unique("jobs"), []
+
+    def handle(task: CheckedTask) -> None:
+        ran.append(task.data)
+
+    wrs.relay.publish(jobs, "a")
+    with working(kind, wrs, jobs, handle) as worker:
+        until(lambda: bool(ran) or worker.done(), True)
+    assert ran == ["a"]
 
 
 def test_an_asyncio_worker_awaits_whatever_a_decorator_returns(wrs):

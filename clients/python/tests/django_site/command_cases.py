@@ -60,6 +60,11 @@ def test_check_reports_a_wrong_option(params, options, text):
     assert message.is_serious() and text in str(message)
 
 
+def test_check_accepts_a_scheduled_task_whose_annotation_only_a_type_checker_imports():
+    with changed({}, {"SCHEDULES": {"nightly": "site_tasks.annotated"}}):
+        assert checks.run_checks() == []
+
+
 def test_check_warns_of_a_missing_app_and_of_two_task_apis(monkeypatch):
     assert checks.run_checks() == []
     monkeypatch.setitem(sys.modules, "django_tasks", sys.modules.get("django_tasks"))

@@ -3,10 +3,14 @@
 import asyncio
 import os
 import sys
+from typing import TYPE_CHECKING
 
 from django.apps import apps
 from django.tasks import task
 from wrs_client import Nack, Release
+
+if TYPE_CHECKING:
+    from wrs_client.django import TaskContext
 
 
 class Refused(Exception):
@@ -41,6 +45,11 @@ def fail(kind):
         "pause": Release(30, pause=True),
         "at": Release(at="2020-01-01T00:00:00Z"),
     }[kind]
+
+
+@task(takes_context=True)
+def annotated(context: TaskContext) -> None:
+    pass
 
 
 @task

@@ -3,6 +3,7 @@
 import inspect
 import os
 import socket
+from annotationlib import Format
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -58,12 +59,17 @@ class Options:
         return self.time_limit is not None or self.stop_timeout is not None
 
 
+def signature_of(function: Callable[..., object]) -> inspect.Signature:
+    """Does not raise if an annotation has a name that is imported only for a type checker."""
+    return inspect.signature(function, follow_wrapped=False, annotation_format=Format.FORWARDREF)
+
+
 def check_handler(handler: Handler) -> None:
     """Refuses a handler that would fail every task."""
     if not callable(handler):
         raise TypeError(f"The handler must be a function, not {type(handler).__name__}.")
     try:
-        signature = inspect.signature(handler, follow_wrapped=False)
+        signature = signature_of(handler)
     except ValueError:
         # Some built-in functions have no signature.
         return

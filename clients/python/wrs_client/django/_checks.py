@@ -1,6 +1,5 @@
 """What `manage.py check` reports about an entry of TASKS. It sends no request, because it also runs where wrs is unreachable."""
 
-import inspect
 import sys
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -10,6 +9,7 @@ from django.apps import apps
 from django.core import checks
 
 from .._http import node_urls
+from .._work.options import signature_of
 from ._invocation import QUEUE_NAME, import_task
 
 KEYS = ("BACKEND", "QUEUES", "OPTIONS")
@@ -99,6 +99,6 @@ def _schedule_problems(schedules: Any) -> Iterator[str]:
             yield f"Cannot import the task of the schedule {name}: {error}"
             continue
         try:
-            inspect.signature(task.func, follow_wrapped=False).bind(*([None] if task.takes_context else []))
+            signature_of(task.func).bind(*([None] if task.takes_context else []))
         except TypeError as error:
             yield f"The schedule {name} calls {path} without arguments: {error}"
