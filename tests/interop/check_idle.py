@@ -56,7 +56,7 @@ class Deployment:
             server.logged("listening on")
         self.urls = [f"http://127.0.0.1:{port}" for port in ports]
         eventually(lambda: all(requests.get(f"{url}/readyz", timeout=PATIENCE).ok for url in self.urls), lambda: server.lines)
-        user = jwt.encode({"sub": "ada", "iat": int(time.time()), "exp": int(time.time()) + IDLE_SECONDS + 3600}, secret)
+        user = jwt.encode({"sub": "ada", "iat": int(time.time()), "exp": int(time.time()) + IDLE_SECONDS + 3600}, jwt.Key.load(secret, "HS256"))
         self.start_clients(stack, binary, ports[-1], user, has_queues=kind != "relays")
 
     def start_clients(self, stack, binary, port, user, has_queues):

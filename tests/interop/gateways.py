@@ -39,7 +39,7 @@ LISTENERS = {
 
 def user_token(user="ada", lifetime=3600, receive=("room:*", "live:*"), send=("room:*", "live:*", "rpc:*")):
     now = int(time.time())
-    return jwt.encode({"sub": user, "iat": now, "exp": now + lifetime, "wrs": {"receive": receive, "send": send}}, SECRET)
+    return jwt.encode({"sub": user, "iat": now, "exp": now + lifetime, "wrs": {"receive": receive, "send": send}}, jwt.Key.load(SECRET, "HS256"))
 
 
 class Node(Process):

@@ -105,4 +105,4 @@ def check(wrs: str, urls: str, namespaces: Any = NAMESPACES, **more: str) -> sub
 
 def user_token(user: str) -> str:
     now = int(time.time())
-    return jwt.encode({"sub": user, "iat": now - 60, "exp": now + 3600, "wrs": {"send": ["local:*"], "receive": ["local:*"]}}, JWT_SECRET)
+    return jwt.encode({"sub": user, "iat": now - 60, "exp": now + 3600, "wrs": {"send": ["local:*"], "receive": ["local:*"]}}, jwt.Key.load(JWT_SECRET, "HS256"))

@@ -55,7 +55,7 @@ def backend():
 
 def token(user):
     now = int(time.time())
-    return jwt.encode({"sub": user, "org": "äcme", "iat": now, "exp": now + 600}, JWT_SECRET)
+    return jwt.encode({"sub": user, "org": "äcme", "iat": now, "exp": now + 600}, jwt.Key.load(JWT_SECRET, "HS256"))
 
 
 def publish(server, user, channel):
@@ -73,7 +73,7 @@ def test_the_official_library_verifies_requests_with_either_secret(each_binary, 
     headers, body, _ = backend.taken.get(timeout=PATIENCE)
     for secret in (NEW, OLD):
         request = Webhook(secret).verify(body, headers)
-        claims = jwt.decode(given, JWT_SECRET, algorithms=["HS256"])
+        claims = jwt.decode(given, jwt.Key.load(JWT_SECRET, "HS256"), algorithms=["HS256"])
         assert (request["type"], request["data"]) == ("authorize", {"user": "ada", "claims": claims, "channels": ["room:1"]})
     for secret, sent in [(OTHER, body), (NEW, body.replace(b"ada", b"eve"))]:
         with pytest.raises(WebhookVerificationError):

@@ -23,7 +23,7 @@ def app(start):
 
 
 def token(user):
-    return jwt.encode({"sub": user, "iat": int(time.time()), "exp": int(time.time()) + 600}, SECRET)
+    return jwt.encode({"sub": user, "iat": int(time.time()), "exp": int(time.time()) + 600}, jwt.Key.load(SECRET, "HS256"))
 
 
 def test_the_example_of_the_manual_receives_its_message(app):

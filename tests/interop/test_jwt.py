@@ -148,7 +148,7 @@ def test_pyjwt_tokens_work_with_all_algorithms(start, tmp_path, keys):
     for algorithm, key in (keys | {"HS256": SECRET}).items():
         for headers in ({"kid": algorithm}, None):
             assert_accepted(
-                node, jwt.encode(claims(algorithm), key, algorithm, headers), algorithm
+                node, jwt.encode(claims(algorithm), jwt.Key.load(key, algorithm), headers=headers), algorithm
             )
 
 
@@ -157,7 +157,7 @@ def test_a_key_that_names_its_algorithm_allows_no_other(start, tmp_path, keys):
     node = start_with_keys(start, tmp_path, [key, key | {"kid": "pss", "alg": "PS256"}])
 
     def token(algorithm, kid):
-        return jwt.encode(claims(), keys["RS256"], algorithm, {"kid": kid})
+        return jwt.encode(claims(), jwt.Key.load(keys["RS256"], algorithm), headers={"kid": kid})
 
     assert_accepted(node, token("PS512", "RS256"), "ada")
     assert_accepted(node, token("PS256", "pss"), "ada")
@@ -191,10 +191,10 @@ def test_pyjwt_tokens_work_with_pem_keys_and_a_base64_secret(start, tmp_path, ke
     signers += [(algorithm, secret) for algorithm in ("HS256", "HS384", "HS512")]
     for algorithm, key in signers:
         for headers in ({"kid": "any"}, None):
-            token = jwt.encode(claims(algorithm), key, algorithm, headers)
+            token = jwt.encode(claims(algorithm), jwt.Key.load(key, algorithm), headers=headers)
             assert_accepted(node, token, algorithm)
     stranger = ec.generate_private_key(ec.SECP384R1())
-    assert_refused(node, jwt.encode(claims(), stranger, "ES384"), "signature")
+    assert_refused(node, jwt.encode(claims(), jwt.Key.load(stranger, "ES384")), "signature")
 
 
 def test_jose_tokens_work_with_all_algorithms(start, tmp_path):
@@ -216,22 +216,22 @@ def test_a_refusal_names_the_failed_check(start, tmp_path, keys):
     assert_refused(node, jwt.encode(claims(), None, "none"), '("alg") must be')
     assert_refused(
         node,
-        jwt.encode(claims(), ec.generate_private_key(ec.SECP521R1()), "ES512"),
+        jwt.encode(claims(), jwt.Key.load(ec.generate_private_key(ec.SECP521R1()), "ES512")),
         '("alg") must be',
     )
     assert_refused(
         node,
-        jwt.encode(claims(), keys["ES256"], "ES256", {"kid": "RS256"}),
+        jwt.encode(claims(), jwt.Key.load(keys["ES256"], "ES256"), headers={"kid": "RS256"}),
         "type of its key",
     )
     stranger = ec.generate_private_key(ec.SECP256R1())
     assert_refused(
-        node, jwt.encode(claims(), stranger, "ES256", {"kid": "ES256"}), "signature"
+        node, jwt.encode(claims(), jwt.Key.load(stranger, "ES256"), headers={"kid": "ES256"}), "signature"
     )
     for name in ("iss", "aud", "exp", "iat"):
         assert_refused(
             node,
-            jwt.encode(claims(without=name), keys["RS256"], "RS256"),
+            jwt.encode(claims(without=name), jwt.Key.load(keys["RS256"], "RS256")),
             f'"{name}" is missing',
         )
     # A public key is never an HMAC secret. PyJWT refuses to sign this.
@@ -322,7 +322,7 @@ def test_a_large_key_set_loads_and_survives_a_failing_url(start, keys):
         node = start(
             **SETTINGS, WRS_JWT_KEYS=f"http://127.0.0.1:{server.server_port}/keys"
         )
-        token = jwt.encode(claims(), keys["RS256"], "RS256")
+        token = jwt.encode(claims(), jwt.Key.load(keys["RS256"], "RS256"))
         until(lambda: read(node, token).status_code != 503)
         for status, text, reason in [
             (302, "", "redirects are not followed"),
@@ -352,7 +352,7 @@ def test_sighup_reloads_valid_files(any_binary, tmp_path, keys):
         WRS_NAMESPACES=str(file),
     )
     try:
-        token = jwt.encode(claims(), keys["EdDSA"], "EdDSA")
+        token = jwt.encode(claims(), jwt.Key.load(keys["EdDSA"], "EdDSA"))
         assert read(node, token).status_code == 403
         for text, event in [
             (json.dumps(NAMESPACES), "namespaces-reloaded"),
@@ -365,7 +365,7 @@ def test_sighup_reloads_valid_files(any_binary, tmp_path, keys):
         (tmp_path / "keys.json").write_text(json.dumps({"keys": [jwk(keys, "ES256")]}))
         node.process.send_signal(signal.SIGHUP)
         until(lambda: read(node, token).status_code == 401)
-        assert_accepted(node, jwt.encode(claims(), keys["ES256"], "ES256"), "ada")
+        assert_accepted(node, jwt.encode(claims(), jwt.Key.load(keys["ES256"], "ES256")), "ada")
     finally:
         node.stop()
 
@@ -399,7 +399,7 @@ def test_wrs_jwt_signs_a_token_that_pyjwt_and_the_node_accept(binary, start):
         '{"o":2}',
     ]
     token = run("jwt", "ada", *flags, **signing).stdout.strip()
-    decoded = jwt.decode(token, SECRET, ["HS256"], issuer=ISSUER, audience=AUDIENCE)
+    decoded = jwt.decode(token, jwt.Key.load(SECRET, "HS256"), ["HS256"], issuer=ISSUER, audience=AUDIENCE)
     assert decoded["wrs"] == {
         "receive": ["room:*", "user:ada"],
         "send": ["user:ada"],
@@ -408,7 +408,7 @@ def test_wrs_jwt_signs_a_token_that_pyjwt_and_the_node_accept(binary, start):
     assert (decoded["exp"] - decoded["iat"], decoded["o"]) == (900, 2)
     assert_accepted(start(**SETTINGS | signing), token, "ada")
     without_rooms = run("jwt", "ada", "--receive", "", **signing).stdout.strip()
-    assert jwt.decode(without_rooms, SECRET, ["HS256"], audience=AUDIENCE)["wrs"] == {"receive": []}
+    assert jwt.decode(without_rooms, jwt.Key.load(SECRET, "HS256"), ["HS256"], audience=AUDIENCE)["wrs"] == {"receive": []}
     for done, expected in [
         (run("jwt", "ada", "--claims", '{"wrs":{"Send":[]}}', **signing), "wrs.Send"),
         (run("jwt", "ada"), "WRS_JWT_SECRET"),

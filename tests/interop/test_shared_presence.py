@@ -17,7 +17,8 @@ FEED = json.dumps({"pattern": "pub-sub", "durable": True, "feed": {"channels": [
 def join(relay: Relay, user: str, state: str | None = None) -> ClientConnection:
     now = int(time.time())
     claims = {"sub": user, "iat": now, "exp": now + 3600, "wrs": {"send": ["room:*"], "receive": ["room:*"], "info": user.title()}}
-    url = f"ws://{relay.address}/connect?token={jwt.encode(claims, JWT_SECRET)}"
+    token = jwt.encode(claims, jwt.Key.load(JWT_SECRET, "HS256"))
+    url = f"ws://{relay.address}/connect?token={token}"
     socket = relay.stack.enter_context(connect(url, open_timeout=PATIENCE, close_timeout=0, ping_interval=None))
     socket.send(json.dumps({"op": "subscribe", "channel": "room:1", "state": state}))
     while json.loads(socket.recv(PATIENCE))["event"] != "presence":

@@ -133,7 +133,8 @@ def test_the_package_has_the_version_of_the_npm_package():
 def test_a_token_has_only_the_given_rights(port):
     room = unique("room")
     token = sign_token(SECRET, "ada", ttl=60, send=[room], info={"a": 1}, claims={"org": "acme"})
-    claims = jwt.decode(token, SECRET, ["HS256"])
+    key = jwt.Key.load(SECRET, "HS256")
+    claims = jwt.decode(token, key, ["HS256"])
     assert claims == {
         "sub": "ada",
         "iat": claims["iat"],
@@ -141,9 +142,9 @@ def test_a_token_has_only_the_given_rights(port):
         "org": "acme",
         "wrs": {"send": [room], "info": {"a": 1}},
     }
-    assert jwt.decode(sign_token(SECRET, "ada", receive=[]), SECRET, ["HS256"])["wrs"] == {"receive": []}
+    assert jwt.decode(sign_token(SECRET, "ada", receive=[]), key, ["HS256"])["wrs"] == {"receive": []}
     merged = sign_token(SECRET, "ada", receive=["a:1"], claims={"wrs": {"info": 1}})
-    assert jwt.decode(merged, SECRET, ["HS256"])["wrs"] == {"info": 1, "receive": ["a:1"]}
+    assert jwt.decode(merged, key, ["HS256"])["wrs"] == {"info": 1, "receive": ["a:1"]}
     with pytest.raises(ValueError, match="not in both"):
         sign_token(SECRET, "ada", send=["*"], claims={"wrs": {"send": ["a:1"]}})
     with pytest.raises(ValueError, match="wrs is empty"):
