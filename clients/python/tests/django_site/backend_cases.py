@@ -215,6 +215,7 @@ def test_a_hopeless_task_is_not_retried(enqueue, text, signalled):
 
 @pytest.mark.parametrize("kind", ["pause", "at"])
 def test_a_release_with_a_time_or_a_pause_waits_only_for_the_next_deferred_run(server, caplog, kind):
+    caplog.set_level("WARNING", "django.tasks")
     fail.enqueue(kind)
     echo.enqueue()
     assert (run_tasks(), run_tasks(), run_tasks(deferred=True), caplog.messages) == (2, 0, 1, [])

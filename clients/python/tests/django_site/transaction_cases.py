@@ -113,7 +113,7 @@ def test_an_outer_rollback_cancels_the_tasks_of_an_inner_block_that_has_succeede
 def test_a_manual_savepoint_cancels_the_tasks_after_it(states):
     with transaction.atomic():
         kept = echo.enqueue()
-        savepoint = transaction.savepoint()
+        savepoint = transaction.savepoint_create()
         echo.enqueue()
         transaction.savepoint_rollback(savepoint)
     assert (states(), echo.get_result(kept.id).status) == (["ready"], "READY")
@@ -184,9 +184,10 @@ def test_a_lost_connection_cancels(states, monkeypatch):
     assert states() == []
 
 
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_forked_child_does_not_cancel_the_tasks_of_its_parent(states):
     with transaction.atomic():
-        savepoint = transaction.savepoint()
+        savepoint = transaction.savepoint_create()
         echo.enqueue()
         if not (child := os.fork()):
             try:
