@@ -54,6 +54,7 @@ def run():
 DOCUMENT = """
 const elements = { progress: {}, output: { set value(end) { console.log(elements.progress.value, end); process.exit(); } } };
 globalThis.document = Object.assign(new EventTarget(), { querySelector: (name) => elements[name] });
+globalThis.localStorage = { getItem: () => null, setItem() {} };
 """
 
 
