@@ -186,7 +186,7 @@ impl Node {
         let url = format!("ws://{}{}{path}", self.authority(), self.base());
         let mut request = url.into_client_request().map_err(|error| self.unreachable(&error))?;
         let bearer = |token: &str| -> Result<HeaderValue, Failure> {
-            let mut value = HeaderValue::try_from(format!("Bearer {token}"))
+            let mut value = HeaderValue::try_from(format!("Bearer {token}").into_bytes())
                 .map_err(|_| Failure::usage("the token contains characters that are not allowed in an HTTP header"))?;
             value.set_sensitive(true);
             Ok(value)

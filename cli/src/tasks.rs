@@ -24,7 +24,7 @@ use crate::stdio::{Input, Output};
 
 /// The grammar of `tasks`.
 pub(crate) const GRAMMAR: Grammar = Grammar {
-    usage: "tasks list|pause|resume CHANNEL | show|run|cancel CHANNEL CURSOR [--state STATE]",
+    usage: "tasks list|pause|resume CHANNEL | show|run|cancel CHANNEL CURSOR",
     about: "Manages a work queue. list prints each task's cursor, state, attempts, group, error and data, and if it \
             is leased or finished its worker, times and result. show prints one as JSON. cancel deletes one, or with \
             all as the CURSOR those in --state, and prints their number. run ends a delay. After pause, no task \

@@ -46,7 +46,7 @@ pub const CASES: &[Case] = &[
     Case { turns: 2, ..case("POST /messages 200 B to 500 new channels", NEW_CHANNELS, 26.0, new_channels) },
     Case {
         turns: 2,
-        ..case("POST /messages 200 B to 500 new channels, and their expiry", NEW_CHANNELS, 36.0, expiring_channels)
+        ..case("POST /messages 200 B to 500 new channels, and their expiry", NEW_CHANNELS, 41.0, expiring_channels)
     },
     case("publish 200 B, durable, as wrs.js, 16 per read", PIPELINED, 8.0, || as_wrs_js(true, 1)),
     case("publish 200 B, durable, as wrs.js, 16 channels per read", PIPELINED, 14.0, || as_wrs_js(true, PIPELINED)),

@@ -195,7 +195,7 @@ fn request(scheme: &str, port: u16, path: &str, headers: &[(&str, &str)]) -> Req
         .header("Sec-WebSocket-Version", "13")
         .header("Sec-WebSocket-Key", tungstenite::handshake::client::generate_key());
     for (name, value) in headers {
-        request = request.header(*name, *value);
+        request = request.header(*name, value.as_bytes());
     }
     request.body(()).unwrap()
 }
