@@ -3,11 +3,10 @@
 import { execSync } from 'node:child_process';
 import { cpSync, existsSync, mkdirSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
 
 const FOLDERS = ['src', 'ai', 'backend', 'react', 'store', 'stream', 'testing'];
 
-process.chdir(fileURLToPath(new URL('.', import.meta.url)));
+process.chdir(import.meta.dirname);
 // `npm pack` must work in a fresh checkout. Its standard output is the name of the package, so nothing else may go there.
 if (!existsSync('node_modules/esbuild')) {
   execSync('npm ci --include=dev --no-dry-run --no-audit --no-fund', { stdio: ['ignore', 2, 2] });

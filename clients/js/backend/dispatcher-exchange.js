@@ -1,7 +1,6 @@
 // One request through a dispatcher of undici.
 import { StringDecoder } from 'node:string_decoder';
 import { TimerGroup, endOfIteration, isImmediateFake } from './clock.js';
-import { dispatcherInterface } from './dispatcher.js';
 
 /** @import { Dispatcher, Exchange, HttpRequest } from './internal.js' */
 /** @typedef {{ abort(reason: Error): void, pause(): void, resume(): void }} Controller */
@@ -11,7 +10,7 @@ const UNREAD_CHARS_MAX = 64 * 1024;
 
 const timeouts = new TimerGroup();
 
-/** Receives a response through the second version of undici's interface. @implements {Exchange} */
+/** The handler through which undici delivers a response. @implements {Exchange} */
 class ResponseReader {
   /** Present once the request has a connection. @type {Controller | undefined} */
   #controller;
@@ -124,70 +123,8 @@ class ResponseReader {
   }
 }
 
-/** Adapts a reader to the first version of undici's interface. @implements {Controller} */
-class LegacyHandler {
-  #reader;
-  /** @type {(reason: Error) => void} */
-  #abort = () => {};
-  #resume = () => {};
-  #isPaused = false;
-
-  /** @param {ResponseReader} reader */
-  constructor(reader) {
-    this.#reader = reader;
-  }
-
-  /** @param {Error} reason */
-  abort(reason) {
-    this.#abort(reason);
-  }
-
-  pause() {
-    this.#isPaused = true;
-  }
-
-  resume() {
-    this.#isPaused = false;
-    this.#resume();
-  }
-
-  /** @param {(reason: Error) => void} abort */
-  onConnect(abort) {
-    this.#abort = abort;
-    this.#reader.onRequestStart(this);
-  }
-
-  /** @param {number} status @param {Buffer[]} namesAndValues @param {() => void} resume */
-  onHeaders(status, namesAndValues, resume) {
-    /** @type {Record<string, string>} */
-    const headers = {};
-    // Only the headers of a refusal are ever read.
-    for (let index = 0; status >= 300 && index < namesAndValues.length; index += 2) {
-      headers[String(namesAndValues[index]).toLowerCase()] = String(namesAndValues[index + 1]);
-    }
-    this.#resume = resume;
-    this.#reader.onResponseStart(this, status, headers);
-    return true;
-  }
-
-  /** @param {Buffer} bytes */
-  onData(bytes) {
-    this.#reader.onResponseData(this, bytes);
-    return !this.#isPaused;
-  }
-
-  onComplete() {
-    this.#reader.onResponseEnd();
-  }
-
-  /** @param {Error} error */
-  onError(error) {
-    this.#reader.onResponseError(this, error);
-  }
-}
-
 /**
- * Newer versions of undici call `setImmediate` before they reuse a connection, so a fake one would block the request. These options
+ * undici calls `setImmediate` before it reuses a connection, so a fake one would block the request. These options
  * close each connection after its request. An agent keeps a pool for each spelling of an origin, so the slash avoids older connections.
  * @param {Dispatcher} dispatcher @param {string} origin
  */
@@ -209,12 +146,12 @@ export function dispatch(dispatcher, origin, path, { method, headers, body }) {
     headers: { 'user-agent': 'wrs-client', 'accept-encoding': 'identity', ...headers },
     body: body ?? null,
     maxRedirections: 0,
+    // With HTTP/2, a timeout would close only the request's stream, and all retries would use the same dead connection.
+    allowH2: false,
   };
-  // With HTTP/2, a timeout would close only the request's stream, and all retries would use the same dead connection.
-  if (dispatcherInterface === 2) Object.assign(options, { allowH2: false });
   if (isImmediateFake()) Object.assign(options, optionsForFakeTimers(dispatcher, origin));
   try {
-    dispatcher.dispatch(options, dispatcherInterface === 1 ? new LegacyHandler(reader) : reader);
+    dispatcher.dispatch(options, reader);
   } catch (error) {
     reader.onResponseError(null, /** @type {Error} */ (error));
   }

@@ -4,13 +4,11 @@
 
 /** @import { Dispatcher } from './internal.js' */
 
-/** The version of the dispatcher's interface, by the major version of the undici in Node.js. @type {Record<string, 1 | 2 | undefined>} */
-const INTERFACES = { 5: 1, 6: 1, 7: 1, 8: 2 };
-
-export const dispatcherInterface = INTERFACES[parseInt(process.versions.undici ?? '', 10)];
+// Another major version of undici can have another interface.
+const IS_KNOWN_UNDICI = process.versions.undici?.startsWith('8.');
 
 // A program can load further versions of undici, but `fetch` reads only the symbol of its own.
-const GLOBAL_DISPATCHER = Symbol.for(`undici.globalDispatcher.${dispatcherInterface}`);
+const GLOBAL_DISPATCHER = Symbol.for('undici.globalDispatcher.2');
 
 /** The `fetch` that was last checked. @type {{ fetch?: unknown, isBuiltIn: boolean }} */
 let checked = { isBuiltIn: false };
@@ -29,7 +27,7 @@ function isFetchBuiltIn() {
 
 /** A program can replace `fetch` or the dispatcher at any time, so call this for each request. @returns {Dispatcher | undefined} */
 export function findDispatcher() {
-  if (!dispatcherInterface || !isFetchBuiltIn()) return undefined;
+  if (!IS_KNOWN_UNDICI || !isFetchBuiltIn()) return undefined;
   const globals = /** @type {any} */ (globalThis);
   // Node.js loads undici, which installs its default dispatcher, at the first use of one of its classes.
   const dispatcher = globals[GLOBAL_DISPATCHER] ?? (new Headers() && globals[GLOBAL_DISPATCHER]);

@@ -10,7 +10,7 @@ export interface HttpRequest {
   body?: string;
 }
 
-/** What `fetch` passes its requests to. The methods of `handler` depend on the version of undici. */
+/** What `fetch` passes its requests to. */
 export interface Dispatcher {
   readonly isMockActive?: boolean;
   dispatch(options: object, handler: object): unknown;
@@ -23,7 +23,7 @@ export interface Exchange {
   readonly isDone: boolean;
   /** Whether a failed request has certainly not reached the server. */
   readonly isUnsent: boolean;
-  /** A header of a response whose status is 300 or above. `name` is in lower case. */
+  /** `name` is in lower case. */
   header(name: string): string | null;
   /** Waits up to `seconds` for the next text of the body, which can be empty. */
   read(seconds: number): Promise<string>;

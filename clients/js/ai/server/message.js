@@ -85,7 +85,7 @@ function isRendered(chunk) {
 async function build(continued, chunks) {
   const rendered = chunks.slice(0, chunks.findLastIndex(isRendered) + 1);
   if (!rendered.length) return continued;
-  // `require` cannot load version 7 of the SDK on every version of Node.js.
+  // In the CommonJS copy, a static import would become `require`, with which Jest cannot load version 7 of the SDK.
   const { createUIMessageStream } = await import('ai');
   let message;
   const reader = createUIMessageStream({
