@@ -10,7 +10,6 @@ import { mkdtempSync, writeFileSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import WebSocket from 'ws';
 import { eventually, firefoxPreferences } from './browser.mjs';
 import { freePort } from './ports.mjs';
 
@@ -61,8 +60,8 @@ async function connectBidi(url) {
   await once(socket, 'open');
   const pending = new Map();
   let lastId = 0;
-  socket.on('message', (text) => {
-    const reply = JSON.parse(text);
+  socket.addEventListener('message', ({ data }) => {
+    const reply = JSON.parse(data);
     pending.get(reply.id)?.(reply);
     pending.delete(reply.id);
   });

@@ -9,7 +9,7 @@ import { ROOT, createProject } from './installed.mjs';
 import { startNode } from './node_of_wrs.mjs';
 import { SETTINGS, sign } from './users.mjs';
 
-const REACT_NATIVE = 'react-native@0.86.3';
+const REACT_NATIVE = 'react-native@0.89.1';
 // One export of each entry point.
 const ENTRY_POINTS = {
   'wrs-client': 'connect',
@@ -35,9 +35,9 @@ describe('the installed npm package', () => {
   });
 
   // Without the flag, Node.js would let `require` load ES modules, which Jest cannot.
-  const runScript = (name, code, ...flags) => {
+  const runScript = (name, code) => {
     project.write(name, code);
-    return project.run(process.execPath, '--no-experimental-require-module', ...flags, name);
+    return project.run(process.execPath, '--no-require-module', name);
   };
   const read = (path) => readFileSync(join(project.folder, path), 'utf8');
 
@@ -66,13 +66,15 @@ describe('the installed npm package', () => {
   });
 
   for (const [file, header] of [['join.mjs', "import { join } from 'wrs-client';"], ['join.cjs', "const { join } = require('wrs-client');"]]) {
-    test(`${file}: publishes and receives without a browser`, () => {
-      const output = runScript(file, `${header}
-        const channel = join('${node.origin}/channels/room:${file}?token=${sign('ada')}');
-        channel.send('hello');
-        channel.onmessage = ({ data }) => { console.log(data); channel.close(); };`);
-      assert.equal(output, 'hello\n');
-    });
+    for (const [transport, setup] of [['websocket', ''], ['sse', 'delete globalThis.WebSocket;']]) {
+      test(`${file}: publishes and receives without a browser, over ${transport}`, () => {
+        const output = runScript(file, `${header} ${setup}
+          const channel = join('${node.origin}/channels/room:${transport}-${file}?token=${sign('ada')}');
+          channel.send('hello');
+          channel.onmessage = ({ data }) => { console.log(channel.transport, data); channel.close(); };`);
+        assert.equal(output, `${transport} hello\n`);
+      });
+    }
   }
 
   test('the hooks are client code, and open nothing when a server renders them', () => {
@@ -100,7 +102,6 @@ describe('the installed npm package', () => {
     const source = read('node_modules/wrs-client/wrs.js');
     // The classes replace the globals only in the client, because the WebSocket of Node.js needs the standard ones.
     project.write('native.mjs', `import { URL, URLSearchParams } from './URL.mjs';\n${source}`);
-    const flags = globalThis.WebSocket ? [] : ['--experimental-websocket'];
     const output = runScript('app.mjs', `import { connect } from './native.mjs';
       for (const [url, token] of [['${node.origin}', '${sign('ada')}'], ['${node.origin.replace('http', 'ws')}/connect?token=${sign('bob')}']]) {
         const relay = connect(url, { token });
@@ -109,7 +110,7 @@ describe('the installed npm package', () => {
         await room.publish('hello');
         console.log(relay.transport, (await arrival).user);
         relay.close();
-      }`, ...flags);
+      }`);
     assert.equal(output, 'websocket ada\nwebsocket bob\n');
   });
 });

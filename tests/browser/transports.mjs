@@ -1,8 +1,9 @@
 // Runs tests that are written once on each transport of `connect()`, and therefore of the store, the hooks and the chat.
 
 import { before, describe } from 'node:test';
-import { WebSocket } from 'ws';
 import { preferTransport } from '../../clients/js/src/preferred-transport.js';
+
+const { WebSocket } = globalThis;
 
 /**
  * Declares one suite per transport, and passes its name to `declare`. Clients in this process then use that transport, so the enclosing

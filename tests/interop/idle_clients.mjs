@@ -1,13 +1,11 @@
 // The JavaScript clients of check_idle.py. Each waits on a channel of its own, and prints its name with whatever it gets.
 // Arguments: the server's URL, its API token, a user's JWT, and "queues" if the server has work queues.
 
-import { WebSocket } from 'ws';
 import { Relay } from '../../clients/js/backend/index.js';
 
 const [url, apiToken, token, queues] = process.argv.slice(2);
 const relay = new Relay(url, apiToken);
 const report = (name, what) => console.log(`${name}: ${what}`);
-globalThis.WebSocket = WebSocket;
 
 // Each copy of wrs.js falls back to its transport, because the better ones fail.
 const NO_SOCKET = 'const WebSocket = class { constructor() { throw new Error("blocked"); } };';

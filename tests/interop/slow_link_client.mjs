@@ -1,12 +1,11 @@
 // One JavaScript client of check_slow_links.py. It prints its events.
-import WebSocket from 'ws';
 import { Relay } from '../../clients/js/backend/index.js';
 import { connect, join } from '../../clients/js/src/index.js';
 
 const [kind, url, token, channel, uploadBytes] = process.argv.slice(2);
 const upload = 'x'.repeat(Number(uploadBytes));
 // Without the class, `connect` falls back to an event stream.
-globalThis.WebSocket = kind === 'sse' ? undefined : WebSocket;
+if (kind === 'sse') delete globalThis.WebSocket;
 
 if (kind === 'backend') {
   await new Relay(url, token, { retryFor: 0 }).publish(channel, upload);

@@ -2,7 +2,6 @@
 
 import assert from 'node:assert/strict';
 import { after, before, describe, mock, test } from 'node:test';
-import { WebSocket } from 'ws';
 import { Nack, Relay, Release } from '../backend/index.js';
 import { connect } from '../src/index.js';
 import { preferTransport } from '../src/preferred-transport.js';
@@ -10,12 +9,6 @@ import { startServer } from '../testing/index.js';
 import { openGate } from '../../../tests/browser/gate.mjs';
 import { PATIENCE_MS, unique, until, working } from './helpers.mjs';
 
-globalThis.WebSocket = class extends WebSocket {
-  constructor(url, protocols) {
-    super(url, protocols);
-    this.on('error', () => {});
-  }
-};
 const warn = mock.method(console, 'warn', () => {});
 const warnings = (text) =>
   warn.mock.calls.map((call) => call.arguments.join(' ')).filter((line) => line.includes(text));

@@ -2,15 +2,6 @@
 
 import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
-import { WebSocket } from 'ws';
-
-// Node.js 20 has no WebSocket. This one would throw an error that has no listener, and the clients add none.
-globalThis.WebSocket = class extends WebSocket {
-  constructor(url, protocols) {
-    super(url, protocols);
-    this.on('error', () => {});
-  }
-};
 
 /** @param {string} directory `clients` of this checkout, of a release or of a mutant. */
 export async function loadClients(directory) {

@@ -1,7 +1,6 @@
 // Prints what a page shows of some streams. Usage: node page.mjs URL JWT STREAM…
 import { connect } from '../../../clients/js/src/index.js';
 import { readStream } from '../../../clients/js/stream/index.js';
-import './websocket.mjs';
 
 const [url, token, ...streams] = process.argv.slice(2);
 const relay = connect(url, { token });
