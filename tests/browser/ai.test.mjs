@@ -11,7 +11,7 @@ import { test } from 'node:test';
 import { setTimeout as pause } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { PACKAGES, writeAnswer } from './agent.mjs';
-import { ANSWERED, Application, DURING_TOOL, asJson, deferred, lines, node, relay, show, soon } from './ai_application.mjs';
+import { ANSWERED, Application, DURING_TOOL, asJson, lines, node, relay, show, soon } from './ai_application.mjs';
 import { ROOT } from './installed.mjs';
 import { describeOnTransports } from './transports.mjs';
 import { SETTINGS, sign } from './users.mjs';
@@ -102,7 +102,7 @@ for (const version of Object.keys(PACKAGES)) {
     test('Stop waits for the request of its prompt', async (t) => {
       const app = new Application(t, version);
       const [tab] = await app.openTabs(1);
-      const network = deferred();
+      const network = Promise.withResolvers();
       app.intercept = ({ method }) => (method === 'POST' ? network.promise : undefined);
       const sending = tab.chat.sendMessage({ text: 'weather Oslo' });
       await show([tab], 'submitted', ['weather Oslo']);
@@ -212,7 +212,7 @@ for (const version of Object.keys(PACKAGES)) {
     test('a load that is older than the answer is ignored', async (t) => {
       const app = new Application(t, version);
       const [tab] = await app.openTabs(1);
-      const network = deferred();
+      const network = Promise.withResolvers();
       app.intercept = ({ method }) => {
         if (method !== 'GET') return undefined;
         // The next load is slow, so that the chat would have time to show this one.

@@ -8,7 +8,7 @@ import { ANSWERED, Application, DURING_TOOL, asJson, lines, relay, show, soon } 
 import { importServer } from './chat_packages.mjs';
 
 const { ReadableStream, Request } = globalThis;
-const servers = { 6: await importServer(6), 7: await importServer(7), 7.1: await importServer(7, [], 'ai-7.1') };
+const servers = { 6: await importServer(6), 7: await importServer(7) };
 const warn = mock.method(console, 'warn', () => {});
 
 const LARGE = { rows: Array(10_000).fill('a row') };
@@ -241,7 +241,7 @@ for (const version of Object.keys(PACKAGES)) {
 }
 
 // Since version 7.1.17, the end of a step says which tools still run, and which results of earlier steps have arrived.
-describe('tools that outlast their step, with ai 7.1', { concurrency: true }, () => {
+describe('tools that outlast their step, with ai 7', { concurrency: true }, () => {
   const [input, output] = call('slow', 'found');
   const running = { type: 'tool-result', toolCallId: 'slow', toolName: 'search', output: { type: 'text', value: 'Still running.' } };
   const first = [{ type: 'start-step' }, input, { type: 'finish-step', runningToolResults: [running] }];
@@ -251,9 +251,9 @@ describe('tools that outlast their step, with ai 7.1', { concurrency: true }, ()
 
   for (const [field, chunks, count] of [['runningToolResults', first, 1], ['lateToolCallIds', [...first, ...second], 2]]) {
     test(`the last step is saved with its ${field}, as the SDK's reader builds it`, async (t) => {
-      const { readUIMessageStream } = await import('ai-7.1');
+      const { readUIMessageStream } = await import('ai');
       const script = [...chunks, { type: 'start-step' }, { type: 'finish-step' }, { type: 'finish' }];
-      const answer = await scripted(t, script, 7.1).turn(prompt('hello'));
+      const answer = await scripted(t, script).turn(prompt('hello'));
       let wanted;
       for await (wanted of readUIMessageStream({ stream: ReadableStream.from(asJson(script)) }));
       assert.deepEqual([answer, stepsOf(answer)], [{ ...asJson(wanted), id: answer.id }, steps.slice(0, count)]);
@@ -261,7 +261,7 @@ describe('tools that outlast their step, with ai 7.1', { concurrency: true }, ()
   }
 
   test("a dead writer's last step is saved with its data", async (t) => {
-    const app = scripted(t, [], 7.1);
+    const app = scripted(t, []);
     await app.abandon([...first, ...second]);
     await app.load();
     await Promise.all(app.background);

@@ -34,12 +34,6 @@ after(async () => {
   rmSync(dataDir, { recursive: true });
 });
 
-export function deferred() {
-  let resolve;
-  const promise = new Promise((settle) => { resolve = settle; });
-  return { promise, resolve };
-}
-
 // One line per message, with its text and the states of its tool calls.
 export function lines(messages) {
   const describePart = (part) => part.text ?? (part.toolCallId ? `[${part.state}]` : []);
@@ -53,7 +47,7 @@ export class Application {
   conversation = { messages: [], stream: null };
   /** The method and status of each request. */
   requests = [];
-  tool = deferred();
+  tool = Promise.withResolvers();
   /** Runs before each request. A response replaces the route's. */
   intercept = () => {};
   startAnswer = (job) => { this.#answers.push(this.answer(job)); };

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { describe, mock, test } from 'node:test';
 import { Relay } from '../../clients/js/backend/index.js';
 import { NAMESPACES } from './agent.mjs';
-import { Application, asJson, deferred, relay, show, soon } from './ai_application.mjs';
+import { Application, asJson, relay, show, soon } from './ai_application.mjs';
 import { RouteApplication } from './ai_route_application.mjs';
 import { startNode } from './node_of_wrs.mjs';
 import { SETTINGS, sign } from './users.mjs';
@@ -94,8 +94,8 @@ describe('the stream of an answer', { concurrency: true }, () => {
   });
 
   test('expires minutes after its answer is saved, and not before', async (t) => {
-    const saving = deferred();
-    const mayEnd = deferred();
+    const saving = Promise.withResolvers();
+    const mayEnd = Promise.withResolvers();
     const app = new RouteApplication(t, 7, { run: () => globalThis.ReadableStream.from([stored(1)]) });
     const { save } = app.store;
     app.store.save = async (user, id, value, version) => {

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { chatTransport } from '../../clients/js/ai/index.js';
 import { PACKAGES, runAgent } from './agent.mjs';
-import { ANSWERED, Application, DURING_TOOL, deferred, lines, relay, show, soon } from './ai_application.mjs';
+import { ANSWERED, Application, DURING_TOOL, lines, relay, show, soon } from './ai_application.mjs';
 import { importReleasedChat, importServer } from './chat_packages.mjs';
 import { describeOnTransports } from './transports.mjs';
 
@@ -199,7 +199,7 @@ describe('the options for an application', { concurrency: true }, () => {
   for (const limit of ['timeLimit', 'stopTimeout']) {
     test(`a worker's ${limit} interrupts a turn that hangs`, async (t) => {
       const signals = [];
-      const run = ({ signal }) => signals.push(signal) && deferred().promise;
+      const run = ({ signal }) => signals.push(signal) && Promise.withResolvers().promise;
       const app = new RecordingApplication(t, 7, { queue: `jobs:${limit}:${Date.now()}`, run });
       await app.post(prompt('hello'));
       const controller = new AbortController();
@@ -215,7 +215,7 @@ describe('the options for an application', { concurrency: true }, () => {
   test('a worker gets the context, also for a retry', async (t) => {
     let calls = 0;
     const contexts = [];
-    const run = ({ context }) => contexts.push(context) && deferred().promise;
+    const run = ({ context }) => contexts.push(context) && Promise.withResolvers().promise;
     const app = new RecordingApplication(t, 7, { retry: true, beforeTurn: () => ({ call: ++calls }), run });
     await app.post(prompt('hello'));
     const controller = new AbortController();

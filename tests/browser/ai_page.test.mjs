@@ -6,7 +6,7 @@ import { chatTransport } from '../../clients/js/ai/index.js';
 import { INTERRUPTED, endTurn, failedIdsOf, saveRebuilt, saveWritten, toState } from '../../clients/js/ai/server/state.js';
 import { UNSENT_PROMPTS_MAX } from '../../clients/js/ai/unsent.js';
 import { PACKAGES, runAgent } from './agent.mjs';
-import { ANSWERED, DURING_TOOL, deferred, lines, show, soon } from './ai_application.mjs';
+import { ANSWERED, DURING_TOOL, lines, show, soon } from './ai_application.mjs';
 import { RouteApplication } from './ai_route_application.mjs';
 import { importReleasedChat } from './chat_packages.mjs';
 
@@ -28,7 +28,7 @@ for (const version of Object.keys(PACKAGES)) {
   describe(`a page with ai ${version}`, { concurrency: 4 }, () => {
     test("Stop during a page's tool keeps every tab from continuing", async (t) => {
       const app = new RouteApplication(t, version);
-      const pageTool = deferred();
+      const pageTool = Promise.withResolvers();
       const tabs = [];
       for (const index of [0, 1]) {
         const onToolCall = ({ toolCall: { toolCallId } }) => pageTool.promise.then(() => { tabs[index].chat.addToolOutput({ toolCallId, output: 'Oslo' }); });

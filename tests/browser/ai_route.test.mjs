@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
 import { Relay } from '../../clients/js/backend/index.js';
 import { PACKAGES } from './agent.mjs';
-import { ANSWERED, Application, DURING_TOOL, deferred, lines, relay, show, soon } from './ai_application.mjs';
+import { ANSWERED, Application, DURING_TOOL, lines, relay, show, soon } from './ai_application.mjs';
 import { RouteApplication } from './ai_route_application.mjs';
 import { importReleasedChat } from './chat_packages.mjs';
 import { startNode } from './node_of_wrs.mjs';
@@ -341,7 +341,7 @@ describe('chatRoute', { concurrency: true }, () => {
 
   for (const [retry, isApproved, runs] of [[false, false, 1], [true, false, 3], [true, true, 1]]) {
     test(`a turn whose task is delivered again and again runs ${runs} times with ${JSON.stringify({ retry, isApproved })}`, async (t) => {
-      const app = new RouteApplication(t, 7, { hasQueue: true, retry, run: () => deferred().promise });
+      const app = new RouteApplication(t, 7, { hasQueue: true, retry, run: () => Promise.withResolvers().promise });
       const answer = (fields) => ({ id: 'a', role: 'assistant', parts: [{ type: 'tool-book', toolCallId: 'a', input: {}, ...fields }] });
       app.store.save(app.user, 'a chat', { messages: [answer({ state: 'approval-requested', approval: { id: 'a' } })], stream: null }, null);
       await app.post(isApproved ? answer({ state: 'approval-responded', approval: { id: 'a', approved: true } }) : prompt('hello'));

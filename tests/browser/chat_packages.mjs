@@ -14,13 +14,13 @@ const LAST_RELEASE = readFileSync(join(ROOT, 'tests/released/RELEASES'), 'utf8')
 const parent = mkdtempSync(join(tmpdir(), 'wrs-chat-'));
 process.on('exit', () => rmSync(parent, { recursive: true }));
 
-/** Imports `wrs-client/ai/server`. Each edit has a file, its text, and the replacement. `sdk` is the package that it imports as `ai`. */
-export function importServer(version, edits = [], sdk = PACKAGES[version].ai) {
+/** Imports `wrs-client/ai/server`. Each edit has a file, its text, and the replacement. */
+export function importServer(version, edits = []) {
   const folder = mkdtempSync(join(parent, 'server-'));
   for (const name of ['ai', 'package.json']) cpSync(join(ROOT, 'clients/js', name), join(folder, name), { recursive: true });
   for (const name of ['backend', 'src']) symlinkSync(join(ROOT, 'clients/js', name), join(folder, name));
   mkdirSync(join(folder, 'node_modules'));
-  symlinkSync(join(ROOT, 'tests/browser/node_modules', sdk), join(folder, 'node_modules/ai'));
+  symlinkSync(join(ROOT, 'tests/browser/node_modules', PACKAGES[version].ai), join(folder, 'node_modules/ai'));
   for (const [file, text, replacement] of edits) {
     const path = join(folder, 'ai/server', file);
     const pieces = readFileSync(path, 'utf8').split(text);

@@ -48,7 +48,7 @@ const SAMPLES = Object.entries({
   'htmx\'s stream': { source: HTMX, blocks: [1], channel: 'stream:ada:42', resumes: true },
 }).map(([name, sample]) => ({ name, blocks: [0], channel: 'room:42', format: LIST_ITEM, ...sample }));
 
-const HTMX_SCRIPTS = ['htmx.org/dist/htmx.min.js', 'htmx-ext-sse/dist/sse.min.js']
+const HTMX_SCRIPTS = ['htmx-2/dist/htmx.min.js', 'htmx-ext-sse/dist/sse.min.js']
   .map((path) => `<script>${readFileSync(new URL(`node_modules/${path}`, import.meta.url), 'utf8')}</script>`).join('');
 const RECORDER = `globalThis.logged = [];
   console.log = (...values) => globalThis.logged.push(values.join(' '));

@@ -33,7 +33,7 @@ const MSW = `
   setupServer(
     http.post(url + '/messages', async ({ request }) => seen.push((await request.json()).messages[0].data) && Response.json(added)),
     http.post(url + '/channels/:queue/leases', async ({ request }) => Response.json(lease(await request.json()))),
-  ).listen({ onUnhandledRequest: 'error' });`;
+  ).listen({ onUnhandledFrame: 'error' });`;
 const MOCK_AGENT = `
   import { MockAgent, setGlobalDispatcher } from 'undici';
   const agent = new MockAgent();
@@ -48,11 +48,12 @@ const INTERCEPTOR = `
     return dispatch(options, handler);
   }));`;
 const OPEN_TELEMETRY = `
+  import { trace } from '@opentelemetry/api';
   import { UndiciInstrumentation } from '@opentelemetry/instrumentation-undici';
-  import { NodeTracerProvider, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-node';
+  import { SimpleSpanProcessor, TracerProvider } from '@opentelemetry/sdk-trace';
   const note = ({ attributes }) => seen.push([attributes['http.request.method'], attributes['url.path'], attributes['http.response.status_code']].join(' '));
   const exporter = { export: (spans, done) => done({ code: 0 }, spans.forEach(note)) };
-  new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] }).register();
+  trace.setGlobalTracerProvider(new TracerProvider({ spanProcessors: [new SimpleSpanProcessor({ exporter })] }));
   new UndiciInstrumentation();`;
 const ENV_PROXY = `
   import { EnvHttpProxyAgent, setGlobalDispatcher } from 'undici';

@@ -4,17 +4,19 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { after, before, describe, mock, test } from 'node:test';
 import * as api from '@opentelemetry/api';
-import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-node';
+import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks';
+import { InMemorySpanExporter, SimpleSpanProcessor, TracerProvider } from '@opentelemetry/sdk-trace';
 import { Release, instrument } from '../backend/index.js';
 import { startServer } from '../testing/index.js';
 import { PATIENCE_MS, unique } from './helpers.mjs';
 
 const warn = mock.method(console, 'warn', () => {});
 const exporter = new InMemorySpanExporter();
-const processor = new SimpleSpanProcessor(exporter);
+const processor = new SimpleSpanProcessor({ exporter });
 // The SDK may start after this call.
 instrument(api);
-new NodeTracerProvider({ spanProcessors: [processor] }).register();
+api.context.setGlobalContextManager(new AsyncLocalStorageContextManager());
+api.trace.setGlobalTracerProvider(new TracerProvider({ spanProcessors: [processor] }));
 
 const tracer = api.trace.getTracer('shop');
 const spans = (wanted) => exporter.getFinishedSpans().filter(({ name }) => name === wanted);

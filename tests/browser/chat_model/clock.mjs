@@ -15,8 +15,7 @@ let dateOffset = real.now();
 
 /** Stops the time until the returned function is called. */
 export function holdTime() {
-  let release;
-  const request = new Promise((resolve) => { release = resolve; });
+  const { promise: request, resolve: release } = Promise.withResolvers();
   requests.add(request);
   const late = real.setTimeout(() => { throw new Error('The server does not respond.'); }, SERVER_MS_MAX);
   return () => {
