@@ -21,6 +21,11 @@ const ENTRY_POINTS = {
   'wrs-client/stream': 'readStream',
   'wrs-client/testing': 'startServer',
 };
+// Code that leaves `join` one transport for receiving. It publishes with POST on both.
+const ONLY_TRANSPORT = {
+  websocket: "const send = fetch; globalThis.fetch = (url, init) => init.method === 'POST' ? send(url, init) : process.exit(1);",
+  http: 'delete globalThis.WebSocket;',
+};
 
 describe('the installed npm package', () => {
   let project;
@@ -66,13 +71,14 @@ describe('the installed npm package', () => {
   });
 
   for (const [file, header] of [['join.mjs', "import { join } from 'wrs-client';"], ['join.cjs', "const { join } = require('wrs-client');"]]) {
-    for (const [transport, setup] of [['websocket', ''], ['sse', 'delete globalThis.WebSocket;']]) {
+    for (const [transport, setup] of Object.entries(ONLY_TRANSPORT)) {
       test(`${file}: publishes and receives without a browser, over ${transport}`, () => {
-        const output = runScript(file, `${header} ${setup}
+        const output = runScript(file, `${header}
+          ${setup}
           const channel = join('${node.origin}/channels/room:${transport}-${file}?token=${sign('ada')}');
           channel.send('hello');
-          channel.onmessage = ({ data }) => { console.log(channel.transport, data); channel.close(); };`);
-        assert.equal(output, `${transport} hello\n`);
+          channel.onmessage = ({ data }) => { console.log(data); channel.close(); };`);
+        assert.equal(output, 'hello\n');
       });
     }
   }
