@@ -44,7 +44,7 @@ const SAMPLES = Object.entries({
   'the plain WebSocket': { source: ['docs/subscribe.md', 'WebSocket'] },
   'the WebSocket with cursors': { source: ['docs/subscribe.md', 'Resume a WebSocket'], resumes: true },
   'the EventSource': { source: ['docs/subscribe.md', 'Server-Sent Events (SSE)'], resumes: true },
-  'htmx\'s list': { source: HTMX, reconnects: true },
+  'htmx\'s list': { source: HTMX, channel: 'user:ada', reconnects: true },
   'htmx\'s stream': { source: HTMX, blocks: [1], channel: 'stream:ada:42', resumes: true },
 }).map(([name, sample]) => ({ name, blocks: [0], channel: 'room:42', format: LIST_ITEM, ...sample }));
 
