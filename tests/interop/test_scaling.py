@@ -133,7 +133,7 @@ class Application:
     def open_readme_page(self, url: str, stream: str) -> Process:
         script = "".join(examples(README[0], "js", README[1])).replace(f"{README_URL}/wrs.js", (ROOT / "clients/js/src/index.js").as_uri())
         script = script.replace(README_URL, url).replace("JWT", self._jwt).replace("STREAM", stream)
-        return self._first.spawn("node", "--import", (PROGRAMS / "websocket.mjs").as_uri(), "--input-type=module", "-e", script)
+        return self._first.spawn("node", "--input-type=module", "-e", script)
 
     def chat_and_stop_job(self, url: str, stream: str) -> Process:
         """Does what the README says, with the page on `url`."""

@@ -440,7 +440,7 @@ const TIMES: &[Variable] = &[
         "WRS_DRAIN_CLOSE_CODE",
         "1001|1012",
         "1001",
-        "Close code that clients get at shutdown. Some libraries, such as htmx, reconnect after 1012 but not after 1001.",
+        "Close code that clients get at shutdown. Some libraries, such as htmx 2, reconnect after 1012 but not after 1001.",
         |d, t| put(&mut d.config.drain_close_code, v::drain_close_code(t)),
     ),
 ];
