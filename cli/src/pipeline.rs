@@ -36,6 +36,9 @@ const FRAME_MARGIN_BYTES: usize = 16 << 10;
 /// The frame of a job up to this size fits into that margin, even if every byte needs an escape.
 const SMALL_JOB_BYTES: usize = FRAME_MARGIN_BYTES / 8;
 
+/// How long a limit on the size counts after a receipt has reported it. A reload can lower it while the input is idle.
+const LIMIT_AGE_MAX: Duration = Duration::from_secs(1);
+
 /// How the close reason of a stopping node ends if it has responded to every job that it has published.
 const SETTLED: &str = "operations without a response had no effect";
 
@@ -260,8 +263,10 @@ struct Window {
     /// The jobs without a response.
     in_flight: BTreeMap<u64, Message>,
     in_flight_bytes: usize,
-    /// The largest size that the node has confirmed, or has reported as its limit.
+    /// The size of the largest confirmed job.
     accepted_size: Option<usize>,
+    /// The limit on the size in the last receipt, and when that arrived.
+    limit: Option<(usize, Instant)>,
     refused: BTreeMap<u64, Message>,
     /// The reason for the first job in `refused`.
     refusal: Option<Refusal>,
@@ -270,11 +275,14 @@ struct Window {
 impl Window {
     /// Whether a job can be sent before the next response.
     ///
-    /// Only a job that is larger than `accepted_size` can be refused for its size. That would not end the pipeline, so nothing
+    /// A job can be refused for its size unless it is within a current limit, or a job as large was confirmed. That would not end the pipeline, so nothing
     /// follows such a job until it is confirmed. If its frame could close the connection, it also waits for the earlier jobs.
     fn admits(&self, size: usize) -> bool {
         let Some((_, last)) = self.in_flight.last_key_value() else { return true };
-        let fits = |size| Some(size) <= self.accepted_size;
+        let fits = |size| match self.limit {
+            Some((limit, at)) => size <= limit && (Some(size) <= self.accepted_size || at.elapsed() < LIMIT_AGE_MAX),
+            None => Some(size) <= self.accepted_size,
+        };
         let has_room = self.in_flight.len() < MESSAGES_WAITING_MAX && self.in_flight_bytes < WINDOW_BYTES_MAX;
         has_room && fits(last.len()) && (fits(size) || size <= SMALL_JOB_BYTES)
     }
@@ -290,7 +298,8 @@ impl Window {
     }
 
     fn confirm(&mut self, id: u64, size_max: Option<usize>) {
-        self.accepted_size = self.remove(id).map(|job| job.len()).max(size_max).max(self.accepted_size);
+        self.accepted_size = self.remove(id).map(|job| job.len()).max(self.accepted_size);
+        self.limit = size_max.map(|limit| (limit, Instant::now()));
     }
 
     fn refuse(&mut self, id: u64, refusal: Refusal) {
@@ -354,10 +363,22 @@ mod tests {
         let mut window = Window::default();
         window.insert(Message::text("a"));
         window.confirm(1, Some(100));
+        // The limit stays current however slowly this test runs.
+        window.limit.as_mut().unwrap().1 += Duration::from_secs(3_600);
         for size in 2..=101 {
             assert!(window.admits(size), "{size}");
             window.insert(Message::binary(vec![0; size]));
         }
         assert!(!window.admits(1));
+    }
+
+    #[test]
+    fn nothing_follows_a_job_that_only_an_old_limit_allows_or_a_new_one_forbids() {
+        for (confirmed, limit, age) in [(1, 100, LIMIT_AGE_MAX), (100, 10, Duration::ZERO)] {
+            let mut window = after(confirmed);
+            window.limit = Some((limit, Instant::now() - age));
+            window.insert(Message::binary(vec![0; 50]));
+            assert!(!window.admits(1), "{limit}");
+        }
     }
 }

@@ -18,18 +18,11 @@ pub(super) struct Pipelines {
     latest: u32,
     /// Pipelines up to this number have ended.
     failed: u32,
-    has_had_job: bool,
 }
 
 impl Pipelines {
     pub(super) fn on_received(&mut self, pipeline: NonZeroU32) {
         self.latest = self.latest.max(pipeline.get());
-    }
-
-    /// Records a job in a pipeline. Returns whether it is the connection's first, whose receipt has the limit on the size. A job
-    /// above that limit does not end the pipeline, so a client that needs the order must not send one.
-    pub(super) fn is_first_job(&mut self) -> bool {
-        !std::mem::replace(&mut self.has_had_job, true)
     }
 
     pub(super) fn are_used(&self) -> bool {

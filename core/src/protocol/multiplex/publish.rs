@@ -117,8 +117,8 @@ impl Session<'_, '_> {
         let blocks = sender.is_some() || operation.pipeline.is_some() || keys.are_per_message();
         let group = group.or_else(|| later_placements.iter().find_map(|task| task.group).map(Into::into));
         let at = message.wait.until();
-        let is_job = pattern == Some(Pattern::PushPull) && operation.pipeline.is_some();
-        let size_max = (is_job && self.client.pipelines.is_first_job())
+        // A job above this limit does not end its pipeline, so a client that needs the order must not send one.
+        let size_max = (pattern == Some(Pattern::PushPull) && operation.pipeline.is_some())
             .then(|| self.io.broker.headroom(&self.io.cx, &grant, publisher.from).size_max(self.io.cx.config));
         let reply = joined.into_reply(Self::take_reply(operation));
         let stage = Stage::Publishing { reply, channel, publisher, group, at, size_max };

@@ -174,7 +174,7 @@ pub(super) enum Stage {
         group: Option<std::sync::Arc<str>>,
         /// The `at` of a single task, which its receipt repeats too.
         at: Option<u64>,
-        /// The limit that the receipt of a pipeline's first job reports.
+        /// The limit that the receipt of a job in a pipeline reports.
         size_max: Option<u64>,
     },
     /// The JWT key set, a later iteration of the event loop or the backend, after which this token is verified.

@@ -15,8 +15,13 @@ local function renew(expiry, is_outdated, ample_memory)
       try_write('PEXPIRE', key, last > 0 and expiry or EMPTY_EXPIRY, 'GT')
     end
   elseif not create_empty(ample_memory) then
+    -- A replica may lack the history, and no refused write has revealed one.
+    local refusal = check_primary()
+    if refusal then
+      error(refusal)
+    end
     -- No message ever gets this log id. It changes before a history can have been created and have expired unseen.
-    log = derive_log(key .. math.floor((read_clock() + derive_log(key, probed_id)) / tonumber(expiry)), probed_id)
+    log = derive_log(key .. math.floor((read_clock() + derive_log(key)) / tonumber(expiry)))
   end
   return first
 end

@@ -277,7 +277,7 @@ fn publishes_that_wait_for_the_disk_fail_as_soon_as_their_channel_is_deleted() {
 }
 
 #[test]
-fn the_first_job_of_a_pipeline_reports_the_largest_size_that_is_accepted() {
+fn each_job_of_a_pipeline_reports_the_largest_size_that_is_accepted() {
     let allow = json!([{"channels": "jobs:*", "may": ["receive", "send"]}]);
     let namespaces = json!({"jobs": {"pattern": "push-pull", "allow": allow}});
     let mut app = App::start(&namespaces, &["WRS_SEND_BUFFER=8MiB"]);
@@ -294,6 +294,6 @@ fn the_first_job_of_a_pipeline_reports_the_largest_size_that_is_accepted() {
         };
         assert_eq!(job(1), json!(["ok", null, size_max]));
         assert_eq!(job(size_max + 1), json!(["error", 413, null]));
-        assert_eq!(job(size_max), json!(["ok", null, null]));
+        assert_eq!(job(size_max), json!(["ok", null, size_max]));
     }
 }

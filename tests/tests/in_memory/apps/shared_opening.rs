@@ -243,6 +243,16 @@ fn a_publish_or_subscription_to_a_new_channel_costs_one_call_without_a_check_for
 }
 
 #[test]
+fn a_read_that_creates_no_history_checks_that_its_server_is_a_primary() {
+    let mut relays = start(Kind::Single, &json!({}), &[]);
+    relays.engine().used_memory = relays.engine().max_memory / 5 * 4;
+    relays.wait(2 * SECOND);
+    relays.engine().replication_queries = 0;
+    assert_eq!(read(&mut relays, 0, "room:1", API_TOKEN), "200");
+    assert_eq!((relays.engine().replication_queries, has_history(&relays, "room:1")), (1, false));
+}
+
+#[test]
 fn a_history_that_starts_with_an_outdated_replication_id_keeps_its_cursors() {
     let mut relays = start(Kind::Single, &json!({}), &[]);
     // A backup changes the id, which the relays learn only with their next probe.

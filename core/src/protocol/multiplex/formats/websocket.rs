@@ -18,12 +18,14 @@ pub(super) static FORMAT: Format = Format { is_direct: true, ..Format::new(Trans
 #[derive(Debug)]
 struct WebSocket;
 
-/// Appends the frame of an [`Event::Receipt`] without optional fields. `id` is JSON.
-fn put_receipt(out: &mut BytesMut, id: &str, cursor: Option<Cursor>, clients: u64) {
+/// Appends the frame of an [`Event::Receipt`] without a group or an `at`. `id` is JSON.
+fn put_receipt(out: &mut BytesMut, id: &str, cursor: Option<Cursor>, clients: u64, size_max: Option<u64>) {
     const ID: &[u8] = br#"{"event":"ok","id":"#;
     const CURSOR: &[u8] = br#","cursor":"#;
     const CLIENTS: &[u8] = br#","clients":"#;
+    const SIZE_MAX: &[u8] = br#","maxSize":"#;
     let length = ID.len() + id.len() + CURSOR.len() + cursor_len(cursor) + CLIENTS.len() + decimal_len(clients) + 1;
+    let length = length + size_max.map_or(0, |size| SIZE_MAX.len() + decimal_len(size));
     // A buffer without spare capacity becomes `Bytes` without another allocation.
     out.reserve(frame::encoded_len(length));
     frame::encode_header(out, OpCode::Text, false, length);
@@ -33,6 +35,10 @@ fn put_receipt(out: &mut BytesMut, id: &str, cursor: Option<Cursor>, clients: u6
     put_cursor(out, cursor);
     out.extend_from_slice(CLIENTS);
     put_decimal(out, clients);
+    if let Some(size) = size_max {
+        out.extend_from_slice(SIZE_MAX);
+        put_decimal(out, size);
+    }
     out.put_u8(b'}');
 }
 
@@ -43,10 +49,10 @@ impl Behavior for WebSocket {
 
     fn put_event(&self, out: &mut BytesMut, event: &Event) {
         // Every publish gets one, and a general encoding needs a second buffer.
-        if let Event::Receipt { id, cursor, clients, group: None, at: None, size_max: None } = *event
+        if let Event::Receipt { id, cursor, clients, group: None, at: None, size_max } = *event
             && id.get().is_ascii()
         {
-            return put_receipt(out, id.get(), cursor, clients);
+            return put_receipt(out, id.get(), cursor, clients, size_max);
         }
         let json = event.to_json();
         let parts = json.object(b"");
