@@ -5,7 +5,6 @@ A machine is a loopback address, and a directory with that name in FOLDER, which
 
 import os
 import re
-import select
 import shutil
 import signal
 import subprocess
@@ -55,9 +54,10 @@ def start(root: Path) -> None:
 
 def stop(root: Path) -> None:
     pid = int((root / "pids").read_text().split()[-1])
-    process = os.pidfd_open(pid)
     os.kill(pid, signal.SIGTERM)
-    select.select([process], [], [])
+    # Not every build of Python has `os.pidfd_open`. An ended process has no executable, even before it is reaped.
+    while Path(f"/proc/{pid}/exe").exists():
+        time.sleep(0.05)
 
 
 def systemctl(_folder: Path, *arguments: str) -> int:

@@ -4,7 +4,9 @@ import contextlib
 import json
 import pathlib
 import sys
+import time
 
+import jwt
 import pytest
 from durable_node import API_TOKEN, DurableNode
 from processes import PATIENCE, Process, eventually, released
@@ -12,6 +14,7 @@ from wrs_client import Relay
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 STREAMS = {"stream": {"pattern": "pub-sub", "durable": True, "closable": True}}
+JWT_SECRET = "the-jwt-secret-of-the-readers-of-streams"
 
 # Both writers fail in their first run, and finish in a second one that has the same attempt, as after a `Release`.
 PYTHON_WRITER = """
@@ -86,7 +89,8 @@ def run(stack: contextlib.ExitStack, command: list[str], **settings: str) -> Pro
 @pytest.mark.parametrize("server", ["current", "released"])
 def test_released_and_current_packages_read_each_others_streams(stack: contextlib.ExitStack, binary: str, tmp_path: pathlib.Path, server: str) -> None:
     versions = {"current": f"{ROOT}/clients", "released": f"{released('extract-released')}/clients"}
-    node = DurableNode(stack, binary if server == "current" else released("build-released"), tmp_path, STREAMS)
+    node = DurableNode(stack, binary if server == "current" else released("build-released"), tmp_path, STREAMS, WRS_JWT_SECRET=JWT_SECRET)
+    token = jwt.encode({"sub": "ada", "exp": int(time.time()) + 600, "wrs": {"receive": ["stream:*", "stream:*:*"]}}, JWT_SECRET)
     node_js = ["node", "--input-type=module", "-e"]
     for version, clients in versions.items():
         run(stack, [sys.executable, "-Bc", PYTHON_WRITER, node.url, API_TOKEN, f"stream:{version}:python"], PYTHONPATH=f"{clients}/python")
@@ -95,7 +99,7 @@ def test_released_and_current_packages_read_each_others_streams(stack: contextli
     written = [f"stream:{version}:{language}" for version in versions for language in ("python", "node")]
 
     for version, clients in versions.items():
-        reader = run(stack, [*node_js, READER, clients, node.url, API_TOKEN, "stream:dead", *written])
+        reader = run(stack, [*node_js, READER, clients, node.url, token, "stream:dead", *written])
         views = json.loads(reader.logged(r"\{.*\}")[0])
         assert (views["stream:dead"]["status"], views["stream:dead"]["error"]) == ("failed", "Dead.")
         for channel in written:

@@ -340,7 +340,7 @@ mod tests {
             let (mut text, mut map) = (String::new(), HeaderMap::new());
             for (name, value) in &fields {
                 text += &format!("{name}:{value}\r\n");
-                map.append(HeaderName::try_from(name).unwrap(), value.trim().parse().unwrap());
+                map.append(HeaderName::try_from(name).unwrap(), value.trim().as_bytes().try_into().unwrap());
             }
             let block = FieldBlock::parse(format!("{text}\r\n").as_bytes()).unwrap();
             for &name in FieldName::ALL {
