@@ -12,7 +12,6 @@ const SHORT_WAITS: [u64; 7] = [3, 3, 3, 11, 21, 32, 62];
 const SHORT_WAITS_SECONDS_MAX: u64 = 130;
 /// Beyond the lifetimes of keys, of messages, of rooms, and of unused histories in the engine.
 const LONG_WAIT: u64 = 720;
-const HISTORY_LIMITS: [(&str, u64); 5] = [("size", 1), ("size", 3), ("size", 8), ("ttl", 20_000), ("ttl", 300_000)];
 
 impl Generator {
     /// Sometimes the caller lacks the API token.
@@ -148,10 +147,13 @@ impl Generator {
             1 => ("closable", json!(self.random.coin())),
             2 if namespace != "news" => ("timeout", json!(self.pick(&["30s", "10m", "1d"]))),
             _ => {
-                let (limit, new) = self.pick(&HISTORY_LIMITS);
-                let old = std::mem::replace(&mut self.namespaces[namespace]["history"][limit], new.into());
+                let (limit, new) = match self.random.coin() {
+                    true => ("size", json!(self.pick(&[1, 3, 8]))),
+                    false => ("ttl", json!(self.pick(&["20s", "5m"]))),
+                };
+                let old = std::mem::replace(&mut self.namespaces[namespace]["history"][limit], new.clone());
                 // Permitted by docs/spec/relays.md#raising-a-history-limit: a higher limit could bring evicted messages back.
-                if old.as_u64() < Some(new) {
+                if old.as_u64() < new.as_u64() || old == "20s" && new == "5m" {
                     for channel in &channels {
                         step.push(self.operator(format!("DELETE /channels/{channel}?everywhere=true")));
                         step.push(self.operator(format!("PUT /channels/{channel}")));
