@@ -4,13 +4,11 @@ import contextlib
 import json
 import pathlib
 import sys
-import time
 
-import jwt
 import pytest
 from durable_node import API_TOKEN, DurableNode
 from processes import PATIENCE, Process, eventually, released
-from wrs_client import Relay
+from wrs_client import Relay, sign_token
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 STREAMS = {"stream": {"pattern": "pub-sub", "durable": True, "closable": True}}
@@ -90,7 +88,7 @@ def run(stack: contextlib.ExitStack, command: list[str], **settings: str) -> Pro
 def test_released_and_current_packages_read_each_others_streams(stack: contextlib.ExitStack, binary: str, tmp_path: pathlib.Path, server: str) -> None:
     versions = {"current": f"{ROOT}/clients", "released": f"{released('extract-released')}/clients"}
     node = DurableNode(stack, binary if server == "current" else released("build-released"), tmp_path, STREAMS, WRS_JWT_SECRET=JWT_SECRET)
-    token = jwt.encode({"sub": "ada", "exp": int(time.time()) + 600, "wrs": {"receive": ["stream:*", "stream:*:*"]}}, JWT_SECRET)
+    token = sign_token(JWT_SECRET, "ada", receive=["stream:*", "stream:*:*"])
     node_js = ["node", "--input-type=module", "-e"]
     for version, clients in versions.items():
         run(stack, [sys.executable, "-Bc", PYTHON_WRITER, node.url, API_TOKEN, f"stream:{version}:python"], PYTHONPATH=f"{clients}/python")
