@@ -165,8 +165,10 @@ pub(super) fn serve(
     }
     if !creates || request.is_head() {
         opener = opener.without_creation();
-    } else if matches!(call, ChannelCall::Read | ChannelCall::Events | ChannelCall::Stream | ChannelCall::Publish) {
+    } else if matches!(call, ChannelCall::Read | ChannelCall::Events | ChannelCall::Stream) {
         opener = opener.before_read_or_append();
+    } else if call == ChannelCall::Publish {
+        opener = io.broker.opener_for_publish(&io.cx, (&name, &principal), request.from, request.body.len());
     }
     open(io, parked, request, &name, opener).map(|()| None)
 }

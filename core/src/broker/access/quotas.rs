@@ -78,12 +78,12 @@ pub(in crate::broker) fn headroom(
     (quotas, config): (&Quotas, &Config),
     now: Time,
     name: Option<&ChannelName>,
-    grant: &Grant,
-    from: IpAddr,
+    standing: Standing,
+    account: impl FnOnce() -> Option<Account>,
 ) -> Headroom {
-    let name = name.filter(|_| may_apply(quotas, grant.standing()));
+    let name = name.filter(|_| may_apply(quotas, standing));
     let (size_max, metered) =
-        name.map(|name| limits((quotas, config), name, grant.standing(), |_| grant.account(from))).unwrap_or_default();
+        name.map(|name| limits((quotas, config), name, standing, |_| account())).unwrap_or_default();
     Headroom { size_max, messages: metered.map_or(usize::MAX, |(meter, rate)| quotas.available(now, &meter, rate)) }
 }
 

@@ -10,7 +10,7 @@ use crate::broker::Broker;
 use crate::broker::access::quotas;
 use crate::broker::bus::interface::{AdapterId, Key, Tag};
 use crate::broker::bus::outcomes::CreateError;
-use crate::broker::channels::open;
+use crate::broker::channels::open::{self, Opener};
 use crate::broker::clients::bridge::exports;
 use crate::broker::clients::publishes::{Publisher, Target};
 use crate::broker::router::{BatchOptions, NewMessage};
@@ -33,6 +33,22 @@ impl Broker {
         // A refused escape must not reach wildcards either. The creation of its channel reports the error.
         open::can_publish_without_channel(self.catalogue(), &self.settings.namespaces, name)
             && (!has_escape(name.as_str()) || self.check_escapes().is_ok())
+    }
+
+    /// Who opens a channel for a message of at most this size. One that the quotas refuse does not reach the store, and so cannot
+    /// create the channel there.
+    pub(crate) fn opener_for_publish(
+        &self,
+        cx: &Cx,
+        (name, principal): (&ChannelName, &Principal),
+        from: IpAddr,
+        size: usize,
+    ) -> Opener {
+        let opener = Opener::client(&self.settings.namespaces, principal, name, from);
+        let limits = (&self.shared.common.quotas, cx.config);
+        let mut headroom =
+            quotas::headroom(limits, cx.now, Some(name), principal.standing(), || principal.account(from));
+        if headroom.take(size) { opener.before_read_or_append() } else { opener }
     }
 
     /// Whether messages for a name go to the bridge or to a wildcard.

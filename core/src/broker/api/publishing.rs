@@ -189,7 +189,9 @@ impl Broker {
     /// How many messages, and of what size, the quotas would accept from a publisher now.
     pub(crate) fn headroom(&self, cx: &Cx, grant: &Grant, from: IpAddr) -> Headroom {
         let name = self.shared.catalogue.name_of(grant.channel());
-        quotas::headroom((&self.shared.common.quotas, cx.config), cx.now, name, grant, from)
+        quotas::headroom((&self.shared.common.quotas, cx.config), cx.now, name, grant.standing(), || {
+            grant.account(from)
+        })
     }
 
     /// Whether the bridge may export a batch, with the digest of its key.

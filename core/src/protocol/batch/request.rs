@@ -23,7 +23,6 @@ use crate::base::cursor::Cursor;
 use crate::base::id::ConnId;
 use crate::base::lookup_map::{HashKey, KeyedMap};
 use crate::broker::bus::interface::{Notification, Tag};
-use crate::broker::channels::open::Opener;
 use crate::broker::clients::publishes::Publisher;
 use crate::broker::router::table::FirstHop;
 use crate::broker::router::{BatchOptions, NewMessage, Placement};
@@ -239,8 +238,9 @@ impl Batch {
             None => {
                 let tag = new_tag(io);
                 let Client { principal, from, .. } = &self.client;
-                let opener = Opener::client(io.broker.namespaces(), principal, &name, *from);
-                io.broker.open(&mut io.cx, tag, &name, opener.before_read_or_append());
+                let size = self.request.pair(index).map_or(0, |(_, entry)| entry.payload.len());
+                let opener = io.broker.opener_for_publish(&io.cx, (&name, principal), *from, size);
+                io.broker.open(&mut io.cx, tag, &name, opener);
                 self.absent.insert(name.clone(), Ok(vec![index]));
                 return Some(Awaited::Creation(tag, name));
             }

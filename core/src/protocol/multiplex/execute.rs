@@ -128,14 +128,17 @@ impl Session<'_, '_> {
                 Ok(()) => {
                     let tag = self.new_tag();
                     let Io { broker, cx, .. } = &mut *self.io;
-                    let opener =
-                        Opener::client(broker.namespaces(), &self.client.principal, &name, self.client.info.from);
-                    let (opener, timeout) = match operation.action {
+                    let (principal, from) = (&self.client.principal, self.client.info.from);
+                    let opener = || Opener::client(broker.namespaces(), principal, &name, from);
+                    let (opener, timeout) = match &operation.action {
                         ChannelAction::Subscribe(_) => {
-                            (opener.patient().before_read_or_append(), Broker::OPEN_WAIT_MAX)
+                            (opener().patient().before_read_or_append(), Broker::OPEN_WAIT_MAX)
                         }
-                        ChannelAction::Publish(_) => (opener.before_read_or_append(), REQUEST_TIMEOUT),
-                        _ => (opener, REQUEST_TIMEOUT),
+                        ChannelAction::Publish(message) => (
+                            broker.opener_for_publish(cx, (&name, principal), from, message.payload.len()),
+                            REQUEST_TIMEOUT,
+                        ),
+                        _ => (opener(), REQUEST_TIMEOUT),
                     };
                     broker.open(cx, tag, &name, opener);
                     return self.begin_request(tag.key, Stage::Creating(operation), true, timeout);

@@ -243,6 +243,20 @@ fn a_publish_or_subscription_to_a_new_channel_costs_one_call_without_a_check_for
 }
 
 #[test]
+fn a_first_publish_that_is_too_large_creates_its_channel_as_on_one_node() {
+    let mut relays = start(Kind::Single, &json!({"maxMessageSize": 1}), &[]);
+    let mut socket = relays.socket(0, "/connect", API_TOKEN);
+    relays.frames(&mut socket);
+    assert_eq!(outcome(&mut relays, 0, "POST", "/channels/room:a/messages", API_TOKEN, "hi"), "413 too-large");
+    assert_eq!(publish_to_many(&mut relays, 0, 1), 1);
+    assert_eq!(
+        relays.call(&mut socket, &json!({"op": "publish", "channel": "room:b", "data": "hi"}))[0]["status"],
+        413
+    );
+    assert_eq!(["room:a", "room:0", "room:b"].map(|channel| has_history(&relays, channel)), [true; 3]);
+}
+
+#[test]
 fn a_read_that_creates_no_history_checks_that_its_server_is_a_primary() {
     let mut relays = start(Kind::Single, &json!({}), &[]);
     relays.engine().used_memory = relays.engine().max_memory / 5 * 4;
