@@ -30,7 +30,6 @@ use crate::codec::http::{FieldName, Fields, Query, RequestHead, ascii};
 use crate::codec::meta::{MessageMeta, MetaRef};
 use crate::context::Cx;
 use crate::model::channel::Channel;
-use crate::model::storage::StorageError;
 use crate::settings::{Config, Secret};
 use crate::transport::http1::StreamId;
 use crate::users::Principal;
@@ -381,8 +380,8 @@ pub(super) fn not_serving(broker: &Broker) -> Problem {
 
 /// The error for a request to a channel's store that has timed out.
 pub(super) fn store_unreachable(broker: &Broker, channel: ChannelId) -> Problem {
-    if broker.is_in_engine(channel) {
-        return Problem::storage(StorageError::EngineUnavailable);
+    if let Some(error) = broker.timeout_error(channel) {
+        return Problem::storage(error);
     }
     Problem::unavailable("The node that owns this channel is unreachable. Retry later.", RETRY_AFTER)
 }

@@ -15,6 +15,7 @@ use crate::context::Cx;
 use crate::model::channel::Channel;
 use crate::model::name::ChannelName;
 use crate::model::settings::PartialSettings;
+use crate::model::storage::StorageError;
 
 impl Broker {
     /// The longest that opening can take. Only an [`Opener`] that is marked as `patient` waits this long.
@@ -62,9 +63,9 @@ impl Broker {
         store::check_tokens(self.catalogue(), channel)
     }
 
-    /// Whether a channel's requests wait for the engine, and not for a node.
-    pub(crate) fn is_in_engine(&self, channel: ChannelId) -> bool {
-        store::is_in_engine(self.catalogue(), channel)
+    /// The cause of a read's timeout, unless the read has waited for another node.
+    pub(crate) fn timeout_error(&self, channel: ChannelId) -> Option<StorageError> {
+        store::timeout_error(self.catalogue(), channel)
     }
 
     /// Whether an unconfirmed message may still be stored after this node has left its cluster.

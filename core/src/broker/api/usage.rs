@@ -17,7 +17,7 @@ impl Broker {
     /// Records a request that describes or manages a channel. That normally does not count as a use. But a relay (a server whose channels
     /// are in Redis) must keep its catalogue entry until Redis has responded, or the request would get 404 for a channel that exists.
     pub(super) fn record_query(&mut self, cx: &mut Cx, channel: ChannelId) {
-        if store::is_in_engine(self.catalogue(), channel) {
+        if store::outlives_entry(self.catalogue(), channel) {
             usage::record(&mut self.shared.bus(cx), channel);
         }
     }

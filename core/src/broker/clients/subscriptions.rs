@@ -260,9 +260,8 @@ impl Subscriptions {
     pub(in crate::broker) fn cause_of_timeout(&self, catalogue: &Catalogue, key: Key) -> Rejection {
         match self.pending.get(&key) {
             Some(pending) if pending.is_at_entrance => Rejection::EntranceFull,
-            Some(pending) if pending.is_granted && store::is_in_engine(catalogue, pending.request.grant.channel()) => {
-                Rejection::Engine(StorageError::EngineUnavailable)
-            }
+            Some(pending) if pending.is_granted => store::timeout_error(catalogue, pending.request.grant.channel())
+                .map_or(Rejection::Unavailable, Rejection::Engine),
             _ => Rejection::Unavailable,
         }
     }

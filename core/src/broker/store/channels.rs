@@ -63,8 +63,16 @@ pub(in crate::broker) fn decides_existence(namespaces: &Namespaces, name: &Chann
     is_in_shared_namespace(namespaces, name)
 }
 
-/// Whether the engine has the channel, so that it outlives its entry in the catalogue and its reads depend on no other node.
-pub(in crate::broker) fn is_in_engine(catalogue: &Catalogue, channel: ChannelId) -> bool {
+/// The cause of a read's timeout, unless the read has waited for another node.
+pub(in crate::broker) fn timeout_error(catalogue: &Catalogue, channel: ChannelId) -> Option<StorageError> {
+    match Kind::of(catalogue, channel) {
+        Kind::Memory | Kind::Disk => None,
+        Kind::Redis => Some(StorageError::EngineUnavailable),
+    }
+}
+
+/// Whether a channel still exists after its entry in the catalogue has expired.
+pub(in crate::broker) fn outlives_entry(catalogue: &Catalogue, channel: ChannelId) -> bool {
     Kind::of(catalogue, channel) == Kind::Redis
 }
 

@@ -8,6 +8,7 @@ use http::StatusCode;
 use crate::base::id::ConnId;
 use crate::base::throttle::Throttle;
 use crate::broker::bus::interface::Rejection;
+use crate::model::storage::StorageError;
 use crate::protocol::io::Io;
 use crate::settings::Listener;
 use crate::telemetry::event::Event;
@@ -66,9 +67,10 @@ impl Reason {
             Reason::Broker(Rejection::EntranceFull) => {
                 ("too many new subscriptions are waiting", StatusCode::SERVICE_UNAVAILABLE)
             }
-            Reason::Broker(Rejection::Engine(_)) => {
-                ("the engine is unavailable or the relay is overloaded", StatusCode::SERVICE_UNAVAILABLE)
+            Reason::Broker(Rejection::Engine(StorageError::RelayOverloaded)) => {
+                ("the relay is overloaded", StatusCode::SERVICE_UNAVAILABLE)
             }
+            Reason::Broker(Rejection::Engine(_)) => ("the engine is unavailable", StatusCode::SERVICE_UNAVAILABLE),
             Reason::Broker(Rejection::AddressFull) => {
                 ("WRS_MAX_CLIENTS_PER_ADDRESS is reached", StatusCode::TOO_MANY_REQUESTS)
             }
