@@ -1,15 +1,14 @@
 -- Creates histories without a message, in scripts that must also run on a primary that is full or refuses writes.
-local EMPTY_EXPIRY, EMPTY_MEMORY_SHARE = '600000', 0.75
-local REFUSALS = {OOM = true, NOREPLICAS = true, MISCONF = true}
+local EMPTY_EXPIRY = '600000'
 
 -- Returns false if the primary refuses the write. The script continues without it.
 local function try_write(...)
   local reply = redis.pcall(...)
-  local failure = type(reply) == 'table' and reply.err
-  if failure and not REFUSALS[string.match(failure, '^%u*')] then
+  local code = type(reply) == 'table' and reply.err and string.match(reply.err, '^%u*')
+  if code and code ~= 'OOM' and code ~= 'NOREPLICAS' and code ~= 'MISCONF' then
     error(reply)
   end
-  return not failure
+  return not code
 end
 
 -- Readers must leave memory for publishers. INFO costs as much as the rest of a read, so a call runs it at most once, and not at all if
@@ -17,6 +16,7 @@ end
 local has_room
 local function has_room_for_empty(ample_memory)
   if ample_memory == 0 and has_room == nil then
+    local EMPTY_MEMORY_SHARE = 0.75
     local memory = redis.call('INFO', 'memory')
     local used, limit = string.match(memory, '\nused_memory:(%d+)'), string.match(memory, '\nmaxmemory:([1-9]%d*)')
     has_room = not (used and limit) or tonumber(used) < tonumber(limit) * EMPTY_MEMORY_SHARE

@@ -1,19 +1,19 @@
--- Reads a page, like storage/src/machine/page.rs. It declares no flags, so that it also runs on a primary that refuses writes.
--- `Scripts::read` encodes the request, and `decode_page` decodes the result.
+-- Reads a page, and renews or creates its history. It declares no flags, so that it also runs on a primary that refuses writes.
+-- `Scripts::read` encodes the request.
 
--- Renews or creates the loaded history. Returns the offset of the oldest message within the retention.
-local function renew(expiry, is_outdated, ample_memory)
-  -- A damaged history fails here, so that retries do not keep it from expiring.
-  locate()
-  local first = first_kept()
+-- Many subscriptions find no message. They do not pay for creating the functions that search a history.
+local page_module
+
+local function read(arguments, at, _, first_key)
+  local expiry, is_outdated = load_history(KEYS[first_key], arguments[at])
+  if last > 0 then
+    page_module = page_module or load_module('page')
+    return page_module.read_page(arguments[at + 1], expiry, is_outdated)
+  end
+
+  local kind, start_log, number, ample_memory = struct.unpack('>sddB', arguments[at + 1])
   if stored_header then
-    if is_outdated then
-      try_write('LSET', key, '-1', header())
-    end
-    if last > 0 or has_room_for_empty(ample_memory) then
-      -- This relay may not have been reloaded with a longer retention yet.
-      try_write('PEXPIRE', key, last > 0 and expiry or EMPTY_EXPIRY, 'GT')
-    end
+    renew(has_room_for_empty(ample_memory) and EMPTY_EXPIRY, is_outdated)
   elseif not create_empty(ample_memory) then
     -- A replica may lack the history, and no refused write has revealed one.
     local refusal = check_primary()
@@ -23,84 +23,8 @@ local function renew(expiry, is_outdated, ample_memory)
     -- No message ever gets this log id. It changes before a history can have been created and have expired unseen.
     log = derive_log(key .. math.floor((read_clock() + derive_log(key)) / tonumber(expiry)))
   end
-  return first
-end
-
--- Returns the offset before the page, and how many messages are lost: -1 for a reader without a cursor, and -2 for a cursor from
--- another log.
-local function find_start(first, kind, start_log, number)
-  if kind == 'after' and start_log == log and number <= last then
-    local lost = math.max(0, first - 1 - number)
-    return number + lost, lost
-  elseif kind == 'after' then
-    return first - 1, -2
-  elseif kind == 'last' then
-    return math.max(first - 1, last - number), -1
-  elseif kind == 'age' then
-    return search(first, last + 1, function(time) return now - time <= number end) - 1, -1
-  end
-  return first - 1, -1
-end
-
--- Returns the oldest or `newest` of the `wanted` rows after an offset, as far as they fit into a page (`PageLimit`).
-local function read_rows(after, wanted, newest, page_bytes, first_bytes)
-  local ROW_BYTES, ROWS_PER_CALL = 35, 16
-  -- The end of a stream does not displace the newest message.
-  local count_min = newest and closed == 1 and after + wanted == last and 2 or 1
-  local rows, size, is_full = {}, 0, false
-  while #rows < wanted and not is_full do
-    local count = math.min(ROWS_PER_CALL, wanted - #rows)
-    local from = after + (newest and wanted - #rows - count or #rows) + 1 - list_start
-    local range = redis.call('LRANGE', key, from, from + count - 1)
-    for index = 1, count do
-      local row = range[newest and count + 1 - index or index]
-      size = size + #row - ROW_BYTES
-      is_full = size > (#rows < count_min and first_bytes or page_bytes)
-      if is_full then
-        break
-      end
-      rows[#rows + 1] = row
-    end
-  end
-  for index = 1, newest and math.floor(#rows / 2) or 0 do
-    rows[index], rows[#rows + 1 - index] = rows[#rows + 1 - index], rows[index]
-  end
-  return rows
-end
-
-local function read(arguments, at, _, first_key)
-  local expiry, is_outdated = load_history(KEYS[first_key], arguments[at])
-  -- The relay has the rows of `held_log` after `held_after` and up to `held_last`. The reply leaves them out.
-  local limit, page_bytes, first_bytes, start_log, number, weight, before_log, before_offset, held_log, held_after, held_last,
-    has_before, from_end, ample_memory, kind = struct.unpack('>dddddddddddBBBs', arguments[at + 1])
-  if weight < weight_of_search() then
-    return weight_of_search()
-  end
-  local first, newest = renew(expiry, is_outdated, ample_memory), from_end == 1
-  local start, lost = find_start(first, kind, start_log, number)
-  local upto = last
-  if has_before == 1 then
-    upto = before_log == log and math.max(start, math.min(before_offset - 1, last)) or start
-  end
-
-  local wanted = math.min(limit, upto - start)
-  local held = held_log == log and held_after <= start and start < held_last and math.min(held_last - start, wanted) or 0
-  local after, count = newest and upto - wanted or start + held, wanted - held
-  if wanted > 0 and weight < FULL_WEIGHT then
-    -- Held rows count too, because the relay sends them to the reader.
-    local needed = weight_of(bytes_before_offset(after + count + 1) - bytes_before_offset(after - held + 1), wanted)
-    if needed > weight then
-      return needed
-    end
-  end
-  local rows = count > 0 and read_rows(after, count, newest, page_bytes, first_bytes) or {}
-  local before, has_more = newest and upto - #rows or start, held + #rows < upto - start
-  -- A trim needs the keys of the marks, with which a read would fail while its slot moves. So the relay sends another call for that,
-  -- unless the history is so busy that its appends trim it.
-  local needs_trim = first > list_start and now >= last_time + 1000
-  local generations = string.sub(lineage, GENERATIONS_AT)
-  return join(struct.pack(
-    '>BBBBdddddd', needs_trim and 1 or 0, closed, has_more and 1 or 0, #generations, lost, log, first, last, before, held
-  ) .. generations, rows)
+  -- This is what `find_start` returns for a history without a message.
+  local lost = kind ~= 'after' and -1 or start_log == log and number == 0 and 0 or -2
+  return page_head(0, 0, lost, 1, 0, 0)
 end
 

@@ -59,28 +59,34 @@ macro_rules! append_source {
     };
 }
 pub(in crate::redis) use {append_source, lua_module};
-/// A script whose function may create an empty history.
-macro_rules! reading_script {
-    ($function:literal $(, $check:literal)?) => {
-        Script::batched(concat!(
-            include_str!("../lua/replication.lua"),
-            $(include_str!(concat!("../lua/", $check)),)?
-            include_str!("../lua/header.lua"),
-            include_str!("../lua/history.lua"),
-            include_str!("../lua/retention.lua"),
-            include_str!("../lua/empty.lua"),
-            include_str!("../lua/weight.lua"),
-            include_str!(concat!("../lua/", $function, ".lua")),
-            concat!("local run = ", $function, "\n"),
-            include_str!("../lua/batch.lua")
-        ))
-    };
-}
 static APPEND: Script =
     Script::batched(concat!("#!lua\n", append_source!(), "local run = append\n", include_str!("../lua/batch.lua")));
 /// A replica may lack a history, so it must not report one as absent.
-static OPEN: Script = reading_script!("open", "primary.lua");
-static READ: Script = reading_script!("read");
+static OPEN: Script = Script::batched(concat!(
+    include_str!("../lua/replication.lua"),
+    include_str!("../lua/primary.lua"),
+    include_str!("../lua/header.lua"),
+    include_str!("../lua/history.lua"),
+    include_str!("../lua/retention.lua"),
+    include_str!("../lua/empty.lua"),
+    include_str!("../lua/weight.lua"),
+    include_str!("../lua/open.lua"),
+    "local run = open\n",
+    include_str!("../lua/batch.lua")
+));
+static READ: Script = Script::batched(concat!(
+    include_str!("../lua/replication.lua"),
+    include_str!("../lua/header.lua"),
+    include_str!("../lua/history.lua"),
+    include_str!("../lua/empty.lua"),
+    include_str!("../lua/reading.lua"),
+    "local function load_module(module_name)\n",
+    lua_module!("page", ["retention.lua", "weight.lua", "page.lua"], ["read_page"]),
+    "end\n",
+    include_str!("../lua/read.lua"),
+    "local run = read\n",
+    include_str!("../lua/batch.lua")
+));
 const REVOKE: &str = concat!("#!lua flags=allow-oom\n", include_str!("../lua/revoke.lua"));
 /// Part of the probe's error.
 pub(in crate::redis) const IS_CLUSTER: &str = "part of a Redis Cluster";
@@ -513,12 +519,14 @@ impl Scripts {
             Start::Age(millis) => ("age", 0, millis),
         };
         let (mut request, limit) = (Vec::with_capacity(104), PageLimit::decode(wanted.limit));
-        put_doubles(&mut request, &[limit.messages(), limit.bytes() as u64, limit.first_bytes() as u64]);
-        put_doubles(&mut request, &[log, number, weight as u64]);
+        // The read of an empty history decodes only these first fields.
+        _ = write!(request, "{kind}\0");
+        put_doubles(&mut request, &[log, number]);
+        request.push(self.has_ample_memory.into());
+        put_doubles(&mut request, &[limit.messages(), limit.bytes() as u64, limit.first_bytes() as u64, weight as u64]);
         put_doubles(&mut request, &wanted.before.map_or([0; 2], |before| [before.log, before.offset]));
         put_doubles(&mut request, &held.map_or([0; 3], HeldRows::extent));
-        request.extend([wanted.before.is_some(), wanted.newest, self.has_ample_memory].map(u8::from));
-        _ = write!(request, "{kind}\0");
+        request.extend([wanted.before.is_some(), wanted.newest].map(u8::from));
         READ.call_with([self.history_key(name)].into_iter(), self.first_arguments(name, *limits).chain([request]))
     }
 }
