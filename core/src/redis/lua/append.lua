@@ -65,7 +65,7 @@ local function append(arguments, at, last_argument, first_key, last_key)
   end
   local length
   for from = stored_header and 2 or 1, #rows, 1000 do
-    length = redis.call('RPUSH', key, unpack(rows, from, math.min(from + 999, #rows)))
+    length = redis.call('RPUSH', key, unpack(rows, from, from + 999 < #rows and from + 999 or #rows))
   end
   rows[#rows] = nil
   if has_keys then
@@ -101,17 +101,20 @@ local function append(arguments, at, last_argument, first_key, last_key)
     marks_module.locate(length)
     marks_module.trim(marks, new_marks)
   end
-  -- The key must outlast its newest message.
-  if is_next_second or ttl + 1000 > tonumber(expiry) then
+  -- The key must outlast its newest message. Its expiry is the ttl, but at least EXPIRY_MIN.
+  local EXPIRY_MIN = 600000
+  if is_next_second or ttl + 1000 > EXPIRY_MIN then
     redis.call('PEXPIRE', key, expiry)
   end
   if #rows > 0 then
-    local notification = join(struct.pack('>dd', log, before), rows)
+    -- Calls of library functions are slow, so a single message avoids one here, and one for the result.
+    local notification = #rows == 1 and struct.pack('>ddI4', log, before, #rows[1]) .. rows[1]
+      or join(struct.pack('>dd', log, before), rows)
     redis.call('SPUBLISH', key, notification)
     if sets then
       watch_module.notify_wildcards(notification, ttl, expiry)
     end
   end
-  return struct.pack(string.rep('>d', #results), unpack(results))
+  return struct.pack(#results == 2 and '>dd' or string.rep('>d', #results), unpack(results))
 end
 

@@ -8,7 +8,7 @@
 -- first listing), and the end of the name. A record is listed again at most once a minute, and a replaced listing is skipped.
 --
 -- Keys and records stay encoded, because creating a table costs the engine more than decoding a few numbers again.
-local ENTRY, ENTRY_BYTES, RUN, LISTING = '>dddd', 32, '>ddd', '>dd'
+local ENTRY, ENTRY_BYTES, LISTING = '>dddd', 32, '>dd'
 local KEY_AGE, RELIST = 300000, 60000
 
 -- What this call will store for the loaded history: the strings by name, and for each list the names to add, or nil.
@@ -17,23 +17,18 @@ local function open_keys()
   changes, unlisted_keys, unlisted_records = {}, nil, nil
 end
 
--- Returns a record, its floor and the time of its listing. A new record is empty.
-local function load_record(name)
-  local record = changes[name] or redis.call('GET', name)
-  if record then
-    local stored_creation, floor, _, listed = struct.unpack(ENTRY, record)
-    if stored_creation == creation then
-      return record, floor, listed
+-- Returns the offset of any of the ascending sequences that a record has. If all are new, it returns nil and the record's runs with these
+-- sequences, the last of which has `end_offset`. Runs below the floor are left out.
+local function add_sequences(record, floor, sequences, end_offset)
+  local RUN, RUN_BYTES = '>ddd', 24
+  -- The newest run stays decoded, because the sequences may continue it. Most records have no `earlier` ones.
+  local lowest, highest, first, count, offset, earlier = sequences[1], sequences[#sequences], 0, 0, 0, nil
+  for at = ENTRY_BYTES + 1, #record, RUN_BYTES do
+    if first + count > floor then
+      earlier = earlier or {}
+      earlier[#earlier + 1] = struct.pack(RUN, first, count, offset)
     end
-  end
-  return '', 0, 0
-end
-
--- Returns the offset of any of the ascending sequences that a record has.
-local function find_sequences(record, sequences)
-  local lowest, highest = sequences[1], sequences[#sequences]
-  for at = ENTRY_BYTES + 1, #record, 24 do
-    local first, count, offset = struct.unpack(RUN, record, at)
+    first, count, offset = struct.unpack(RUN, record, at)
     if first <= highest and lowest < first + count then
       for _, sequence in ipairs(sequences) do
         if first <= sequence and sequence < first + count then
@@ -42,32 +37,20 @@ local function find_sequences(record, sequences)
       end
     end
   end
-end
-
-local function end_run(parts, floor, first, count, offset)
-  if count > 0 and first + count > floor then
-    parts[#parts + 1] = struct.pack(RUN, first, count, offset)
-  end
-end
-
--- Returns a record with further sequences, the last of which has `end_offset`, and without the runs below the floor.
-local function extend_record(record, floor, listed, sequences, end_offset)
-  local parts, first, count, offset = {struct.pack(ENTRY, creation, floor, now, listed), nil}, 0, 0, 0
-  for at = ENTRY_BYTES + 1, #record, 24 do
-    end_run(parts, floor, first, count, offset)
-    first, count, offset = struct.unpack(RUN, record, at)
-  end
   for index = 1, #sequences do
     local sequence, own_offset = sequences[index], end_offset - #sequences + index
     if sequence == first + count and own_offset == offset + count then
       count = count + 1
     else
-      end_run(parts, floor, first, count, offset)
+      if first + count > floor then
+        earlier = earlier or {}
+        earlier[#earlier + 1] = struct.pack(RUN, first, count, offset)
+      end
       first, count, offset = sequence, 1, own_offset
     end
   end
-  end_run(parts, floor, first, count, offset)
-  return table.concat(parts)
+  local newest = first + count > floor and struct.pack(RUN, first, count, offset) or ''
+  return nil, earlier and table.concat(earlier) .. newest or newest
 end
 
 -- Returns the offset of any of a batch's keys that is known, or UNKNOWN. If all are new, it returns nothing and adds them to the
@@ -91,10 +74,18 @@ local function claim_keys(first_key, key_count, description, strict_at, end_offs
     age = struct.unpack('>d', description, strict_at)
   end
 
-  local record, floor, listed, result
+  local floor, listed, result, runs
   if record_name then
-    record, floor, listed = load_record(record_name)
-    result = find_sequences(record, sequences) or sequences[1] < floor and UNKNOWN
+    local record, stored_creation, stored_floor, _ = changes[record_name] or redis.call('GET', record_name)
+    if record then
+      stored_creation, stored_floor, _, listed = struct.unpack(ENTRY, record)
+    end
+    if stored_creation ~= creation then
+      record, stored_floor, listed = '', 0, 0
+    end
+    floor = batch_floor > stored_floor and batch_floor or stored_floor
+    result, runs = add_sequences(record, floor, sequences, end_offset or 0)
+    result = result or sequences[1] < stored_floor and UNKNOWN
   end
   for index = first_key, last_key do
     local stored = not result and (changes[KEYS[index]] or redis.call('GET', KEYS[index]))
@@ -118,7 +109,7 @@ local function claim_keys(first_key, key_count, description, strict_at, end_offs
       listed, unlisted_records = now, unlisted_records or {nil}
       unlisted_records[#unlisted_records + 1] = record_name
     end
-    changes[record_name] = extend_record(record, batch_floor > floor and batch_floor or floor, listed, sequences, end_offset)
+    changes[record_name] = struct.pack(ENTRY, creation, floor, now, listed) .. runs
   end
   if ordinary == STORED then
     unlisted_keys = unlisted_keys or {nil}
