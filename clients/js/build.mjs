@@ -19,19 +19,27 @@ const withNamedExports = (code) =>
   code.replace(/export\{([^}]*)\};\n$/, (_, list) => `export const ${list.replace(/([\w$]+) as (\w+)/g, '$2=$1')};\n`);
 // Long property names that only the client's own modules use. Every page loads wrs.js, so its size has a limit.
 const INTERNAL = [
+  'acceptUser',
+  'beginClose',
+  'canRenew',
   'findMatch',
+  'forgetIf',
   'hasEnded',
   'isConfirmed',
   'isDeduplicated',
   'isExpected',
+  'isHttp',
   'isPassive',
   'maxInFlight',
   'mayReturn',
   'mayUpgrade',
   'mustSplit',
   'needsToken',
+  'onEmpty',
   'quota',
+  'resendState',
   'resetBackoff',
+  'sequencer',
   'tokenAcceptedAt',
   'wakeWaiters',
 ];

@@ -15,8 +15,25 @@ export const blobOf = (data) =>
 /** What `publish` sends for a value: text, bytes, or else its JSON text. @param {unknown} data */
 export const toPayload = (data) => blobOf(data) ?? (typeof data === 'string' ? data : toJson(data));
 
-/** @param {Uint8Array} bytes */
-export const toBase64 = (bytes) => btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(''));
+// Engines limit the number of arguments in a call.
+const BYTES_PER_CALL = 8000;
+
+/** React Native and older browsers lack `Uint8Array.prototype.toBase64`. @param {Uint8Array} bytes */
+export function toBase64(bytes) {
+  let text = '';
+  for (let index = 0; index < bytes.length; index += BYTES_PER_CALL) {
+    text += String.fromCharCode.apply(null, /** @type {any} */ (bytes.slice(index, index + BYTES_PER_CALL)));
+  }
+  return btoa(text);
+}
+
+/** A callback for each byte, as in `Uint8Array.from`, would take twenty times as long. @param {string} base64 */
+function fromBase64(base64) {
+  const text = atob(base64);
+  const bytes = new Uint8Array(text.length);
+  for (let index = 0; index < text.length; index++) bytes[index] = text.charCodeAt(index);
+  return bytes.buffer;
+}
 
 /** @param {string | Blob} data @returns {Promise<Fields>} */
 export async function encode(data) {
@@ -26,5 +43,5 @@ export async function encode(data) {
 
 /** @param {Fields} message @returns {Fields} Its `cursor`, and its `data` as a string or an `ArrayBuffer`. */
 export function decode({ cursor, type, data }) {
-  return { cursor, data: type === 'binary' ? Uint8Array.from(atob(data), (char) => char.charCodeAt(0)).buffer : data };
+  return { cursor, data: type === 'binary' ? fromBase64(data) : data };
 }
