@@ -53,6 +53,14 @@ export class JsonText {
   }
 }
 
+/** A request body that publishes each value as a message. */
+export class JsonLines extends JsonText {
+  /** @param {unknown[]} values */
+  constructor(values) {
+    super(values.map((value) => toJson(value)).join('\n'));
+  }
+}
+
 /** Logs why a loop retries, unless `Http` is responsible for that. @param {string} text @param {RelayError} error */
 export function warnOfRetry(text, error) {
   if (!(error instanceof ForeignResponse && error.isTemporary)) warn(`${text}: ${error.message}`);
@@ -152,7 +160,8 @@ export class Http {
     const index = this.#current;
     const { url } = this.#endpoints[index];
     const json = body instanceof JsonText ? body.text : body === undefined ? body : toJson(body);
-    const headers = key ? { ...this.#headers, 'idempotency-key': key } : this.#headers;
+    let headers = key ? { ...this.#headers, 'idempotency-key': key } : this.#headers;
+    if (body instanceof JsonLines) headers = { ...headers, 'content-type': 'application/x-ndjson' };
     const exchange = this.#endpoints[index].open({ method, path, headers, body: json });
     const close = closerOf(exchange, stop);
     const silenceSeconds = Math.min(timeout, RESPONSE_SECONDS);

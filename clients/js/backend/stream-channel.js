@@ -2,7 +2,7 @@
 import { splitCursor } from '../src/cursor.js';
 import { toJson } from '../src/json.js';
 import { publishOnce, relayError } from './delivery.js';
-import { RelayError, channelPath } from './http.js';
+import { JsonLines, RelayError, channelPath } from './http.js';
 import { randomId } from './random-id.js';
 
 /** @import { Http } from './http.js' */
@@ -102,16 +102,23 @@ export class StreamChannel {
     if (tail && !(tail instanceof RelayError)) this.#checkTail(tail);
   }
 
-  /** Publishes the next message, which closes the stream if it has an `end`. @param {object} content */
-  async append(content) {
-    const isEnd = 'end' in content;
-    const message = { attempt: this.#attempt, writer: this.#writer, index: this.#nextIndex, ...content };
+  /** Publishes the next messages in one request. One with an `end` must be alone, and closes the stream. @param {object[]} contents */
+  async append(...contents) {
+    const isEnd = 'end' in contents[0];
+    const index = this.#nextIndex;
+    const messages = contents.map((content, offset) => ({
+      attempt: this.#attempt,
+      writer: this.#writer,
+      index: index + offset,
+      ...content,
+    }));
+    const body = messages.length > 1 ? new JsonLines(messages) : messages[0];
     // A message that has failed may still be stored, so its index is not used again.
-    this.#nextIndex += 1;
+    this.#nextIndex += messages.length;
     let cursor;
     try {
       ({ cursor } = (
-        await publishOnce(this.#http, this.#publisher, channelPath(this.#name, isEnd ? 'close' : 'messages'), message, {
+        await publishOnce(this.#http, this.#publisher, channelPath(this.#name, isEnd ? 'close' : 'messages'), body, {
           stop: this.#stop,
         })
       ).data);
@@ -120,13 +127,14 @@ export class StreamChannel {
       const tail = await this.#http.retry(() => this.#readTail(1), { stop: this.#stop });
       const last = fieldsOf(tail?.data[0]);
       // An earlier attempt at this end was stored, and its response was lost.
-      if (isEnd && last.writer === this.#writer && last.index === message.index) return;
+      if (isEnd && last.writer === this.#writer && last.index === index) return;
       if (tail) this.#checkTail(tail);
       // Without the right to read, a stream that closes during its block has most likely been stopped.
       throw this.#closed(this.#receipt && !tail ? 'stopped' : 'unknown');
     }
-    // The receipt of an end has the number after its message.
-    if (splitCursor(cursor)[1] - Number(isEnd) <= splitCursor(this.#receipt)[1]) throw this.#error('expired');
+    // A receipt has the number of the last message, and that of an end has the number after it.
+    const first = splitCursor(cursor)[1] - Number(isEnd) - (messages.length - 1);
+    if (first <= splitCursor(this.#receipt)[1]) throw this.#error('expired');
     this.#receipt = cursor;
   }
 

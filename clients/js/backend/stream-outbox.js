@@ -2,6 +2,8 @@
 import { toJson } from '../src/json.js';
 
 const CHARACTERS_PER_MESSAGE = 8000;
+// What a message adds to its text and events, such as its writer and index.
+const ENVELOPE_CHARACTERS = 80;
 const UNSENT_BYTES_MAX = 8 * 1024 * 1024;
 
 /** @typedef {{ text?: string, events?: unknown[], progress?: unknown }} Content */
@@ -92,6 +94,20 @@ export class StreamOutbox {
     content.progress = this.#progress;
     this.#progress = undefined;
     return content;
+  }
+
+  /** Removes the content of the next message, and of the complete ones after it. Several are together no longer than one full message. */
+  takeBatch() {
+    const contents = [];
+    let room = CHARACTERS_PER_MESSAGE - this.#nextLength;
+    do contents.push(this.take());
+    while (this.hasBacklog && (room -= this.#nextLength) >= 0);
+    return contents;
+  }
+
+  get #nextLength() {
+    const { text, eventsLength } = this.#parts[0] ?? newPart();
+    return text.length + eventsLength + ENVELOPE_CHARACTERS;
   }
 
   /** @param {string} text */

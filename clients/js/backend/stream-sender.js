@@ -115,10 +115,15 @@ export class StreamSender {
     while (this.#isActive && (!this.#isDraining || this.#outbox.hasOutput || this.#outbox.hasProgress)) {
       const untilMessage = this.#sentAt + 1000 * this.#interval - now();
       const untilCheck = this.#requestedAt + 1000 * CHECK_SECONDS - now();
-      if (untilMessage <= 0) await this.#send(this.#outbox.take());
+      if (untilMessage <= 0) await this.#send(...this.#take());
       else if (untilCheck <= 0) await this.#request(() => this.#channel.check());
       else await this.#pause(Math.min(untilMessage, untilCheck));
     }
+  }
+
+  /** The option `interval` separates any two messages, so they cannot share a request. */
+  #take() {
+    return this.#options.interval ? [this.#outbox.take()] : this.#outbox.takeBatch();
   }
 
   /** Ends early at `#wake`. @param {number} milliseconds */
@@ -128,12 +133,12 @@ export class StreamSender {
     return sleep(milliseconds / 1000, woken.signal);
   }
 
-  /** @param {object} content */
-  async #send(content) {
+  /** @param {object[]} contents */
+  async #send(...contents) {
     const sentAt = readClocks();
     this.#sentAt = sentAt.monotonic;
     await this.#request(async () => {
-      await this.#channel.append(content);
+      await this.#channel.append(...contents);
       this.#confirmedAt = sentAt;
     });
     this.#onRoom();

@@ -12,6 +12,13 @@ import { StreamReader } from '../stream/reader.js';
 import { startServer } from '../testing/index.js';
 import { PATIENCE_MS, unique, until, working } from './helpers.mjs';
 
+function alternate(out, pairs) {
+  for (let number = 0; number < pairs; number += 1) {
+    out.write('a\n');
+    out.event(number);
+  }
+}
+
 describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => {
   let server;
   let relay;
@@ -129,6 +136,31 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
       [status, events.map(({ position, data }) => [position, data])],
       ['done', [[2, { tool: 'search' }], [2, null], ...[large, small, small, small].map((data) => [8003, data])]],
     );
+  });
+
+  test('text and events that alternate share requests, unless the stream has an interval', async () => {
+    for (const [pairs, interval, requests] of [
+      [500, undefined, 8],
+      [5, 0.001, 6],
+    ]) {
+      const [channel, sizes] = [unique('stream'), []];
+      const counting = new Relay(server.url, server.apiToken, {
+        fetch: async (...parameters) => {
+          const request = new globalThis.Request(...parameters);
+          const { length } = await request.clone().text();
+          if (request.method === 'POST' && request.url.includes('/messages')) sizes.push(length);
+          return fetch(request);
+        },
+      });
+      await counting.stream(channel, (out) => alternate(out, pairs), { interval });
+      const { status, text, events } = await read(channel);
+      assert.deepEqual(
+        [status, text, events],
+        ['done', 'a\n'.repeat(pairs), Array.from({ length: pairs }, (_, data) => ({ position: 2 * data + 2, data }))],
+      );
+      assert.equal(sizes.length, requests);
+      assert.ok(Math.max(...sizes) <= 8000, String(sizes));
+    }
   });
 
   test('progress alone is sent at most twice per second', async () => {
@@ -468,7 +500,7 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
 
   test('a stream that loses its messages throws, whichever request shows it', async () => {
     await Promise.all(
-      [interrupted, (out) => out.write('more'), () => {}].map(async (next) => {
+      [interrupted, (out) => out.write('more'), (out) => alternate(out, 9), () => {}].map(async (next) => {
         const channel = unique('stream');
         await assert.rejects(
           relay.stream(channel, (out) => relay.deleteChannel(channel).then(() => next(out)), { lastAttempt: false }),

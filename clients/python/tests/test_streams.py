@@ -116,6 +116,36 @@ def test_pending_text_and_progress_are_merged_and_the_last_request_closes(wrs, k
     assert wrs.relay.history(channel).is_closed
 
 
+def alternate(out, pairs):
+    for number in range(pairs):
+        out.write("a\n")
+        out.event(number)
+
+
+@pytest.mark.parametrize(("pairs", "interval", "requests"), [(500, None, 8), (5, 0.001, 6)])
+def test_text_and_events_that_alternate_share_requests(wrs, monkeypatch, pairs, interval, requests):
+    channel, sizes, original = unique("stream"), [], Http._request
+
+    def record(self, method, url, path, *more):
+        request = original(self, method, url, path, *more)
+        if method == "POST" and f"{channel}/messages" in path:
+            sizes.append(len(request.content))
+        return request
+
+    monkeypatch.setattr(Http, "_request", record)
+
+    async def main():
+        # The sender cannot run before the block waits, so it finds the whole backlog.
+        async with AsyncRelay(wrs.url, wrs.api_token).stream(channel, interval=interval) as out:
+            alternate(out, pairs)
+
+    asyncio.run(main())
+    assert stored(wrs, channel)[1:-1] == [{"attempt": 1, "text": "a\n", "events": [number]} for number in range(pairs)]
+    assert [message.json()["index"] for message in wrs.relay.history(channel)] == list(range(pairs + 2))
+    assert len(sizes) == requests
+    assert max(sizes) <= 8000
+
+
 def test_requests_keep_their_interval_and_an_idle_writer_sends_heartbeats(wrs, monkeypatch):
     monkeypatch.setattr("wrs_client._stream_sender.HEARTBEAT_SECONDS", 0.6)
     channel, started = unique("stream"), time.monotonic()
@@ -459,7 +489,13 @@ def test_close_stream_with_an_error_fails_the_stream_and_can_be_repeated(wrs):
 
 
 @pytest.mark.parametrize(
-    "next_step", [lambda out: out.cancelled.wait(PATIENCE), lambda out: out.write("more"), lambda _: None]
+    "next_step",
+    [
+        lambda out: out.cancelled.wait(PATIENCE),
+        lambda out: out.write("more"),
+        lambda out: alternate(out, 9),
+        lambda _: None,
+    ],
 )
 def test_a_stream_that_loses_its_messages_raises_whichever_request_shows_it(wrs, monkeypatch, next_step):
     monkeypatch.setattr("wrs_client._stream_sender.HEARTBEAT_SECONDS", 2 * PATIENCE)

@@ -80,6 +80,10 @@ class Encoded(bytes):
     """A request body that is JSON already."""
 
 
+class JsonLines(Encoded):
+    """A request body that publishes each line as a message."""
+
+
 def node_urls(url: str | Sequence[str]) -> list[str]:
     urls = [each.rstrip("/") for each in ([url] if isinstance(url, str) else url)]
     if not urls or not all(each.startswith(("http://", "https://")) for each in urls):
@@ -258,7 +262,8 @@ class Http:
         content = None
         if body is not None:
             headers, content = (
-                headers | {"Content-Type": "application/json"},
+                headers
+                | {"Content-Type": "application/x-ndjson" if isinstance(body, JsonLines) else "application/json"},
                 body if isinstance(body, Encoded) else to_json(body).encode(),
             )
         timeout = min(timeout, self.timeout_max)

@@ -8,7 +8,7 @@ from typing import Any
 
 from ._delivery import publish_once
 from ._errors import RelayError, StreamClosed, StreamClosedReason
-from ._http import Http, channel_path
+from ._http import Http, JsonLines, channel_path, to_json
 from ._keys import Publisher
 
 # How many of the newest messages are searched for the number of an earlier attempt.
@@ -101,16 +101,20 @@ class StreamChannel:
             if tail := await self._read_tail(1):
                 self._check_tail(tail)
 
-    async def append(self, content: dict[str, Any]) -> None:
-        """Publishes the next message, which closes the stream if it has an `end`."""
-        is_end = "end" in content
+    async def append(self, *contents: dict[str, Any]) -> None:
+        """Publishes the next messages in one request. One with an `end` must be alone, and closes the stream."""
+        is_end = "end" in contents[0]
         index = self._next_index
         # A message that has failed may still be stored, so its index is not used again.
-        self._next_index += 1
-        message = {"attempt": self._attempt, "writer": self._writer, "index": index} | content
+        self._next_index += len(contents)
+        messages = [
+            {"attempt": self._attempt, "writer": self._writer, "index": number} | content
+            for number, content in enumerate(contents, index)
+        ]
+        body = JsonLines("\n".join(map(to_json, messages)).encode()) if len(messages) > 1 else messages[0]
         path = channel_path(self._name, "close" if is_end else "messages")
         try:
-            response = await publish_once(self._http, self._publisher, path, message, stop=self._stop)
+            response = await publish_once(self._http, self._publisher, path, body, stop=self._stop)
         except RelayError as error:
             if error.code != "closed":
                 raise
@@ -124,8 +128,9 @@ class StreamChannel:
             # Without the right to read, a stream that closes during its block has most likely been stopped.
             raise self._closed("stopped" if self._receipt and not tail else "unknown") from None
         cursor = response["data"].get("cursor")
-        # The receipt of an end has the number after its message.
-        if cursor and self._receipt and _split_cursor(cursor)[1] - is_end <= _split_cursor(self._receipt)[1]:
+        # A receipt has the number of the last message, and that of an end has the number after it.
+        offset = len(messages) - 1 + is_end
+        if cursor and self._receipt and _split_cursor(cursor)[1] - offset <= _split_cursor(self._receipt)[1]:
             raise self._error("expired")
         self._receipt = cursor
 

@@ -9,6 +9,8 @@ from typing import Any
 from ._http import to_json
 
 CHARACTERS_PER_MESSAGE = 8000
+# What a message adds to its text and events, such as its writer and index.
+ENVELOPE_CHARACTERS = 80
 UNSENT_BYTES_MAX = 8 * 1024 * 1024
 
 
@@ -105,24 +107,39 @@ class StreamOutbox:
 
     def take(self) -> dict[str, Any]:
         """Removes the content of the next message."""
-        content: dict[str, Any] = {}
         with self._lock:
-            if self._parts:
-                part = self._parts[0]
-                text = part.take_text()
-                events = part.take_events(len(text))
-                if not (part.chunks or part.events):
-                    self._parts.popleft()
-                self._bytes -= _size(text + "".join(events))
-                if text:
-                    content["text"] = text
-                if events:
-                    content["events"] = [json.loads(event) for event in events]
-                    if len(events[0]) > CHARACTERS_PER_MESSAGE:
-                        return content
-            content |= self._progress
-            self._progress = {}
+            return self._take()
+
+    def take_batch(self) -> list[dict[str, Any]]:
+        """Like `take`, and adds the complete messages after it. Several are together no longer than one full message."""
+        with self._lock:
+            room = CHARACTERS_PER_MESSAGE - self._next_length()
+            contents = [self._take()]
+            while self._has_backlog() and (room := room - self._next_length()) >= 0:
+                contents.append(self._take())
+            return contents
+
+    def _take(self) -> dict[str, Any]:
+        content: dict[str, Any] = {}
+        if self._parts:
+            part = self._parts[0]
+            text = part.take_text()
+            events = part.take_events(len(text))
+            if not (part.chunks or part.events):
+                self._parts.popleft()
+            self._bytes -= _size(text + "".join(events))
+            if text:
+                content["text"] = text
+            if events:
+                content["events"] = [json.loads(event) for event in events]
+                if len(events[0]) > CHARACTERS_PER_MESSAGE:
+                    return content
+        content |= self._progress
+        self._progress = {}
         return content
+
+    def _next_length(self) -> int:
+        return (self._parts[0].characters if self._parts else 0) + ENVELOPE_CHARACTERS
 
     def _has_backlog(self) -> bool:
         return len(self._parts) > 1 or (bool(self._parts) and self._parts[0].characters >= CHARACTERS_PER_MESSAGE)

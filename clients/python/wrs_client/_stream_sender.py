@@ -76,7 +76,8 @@ class StreamSender:
             until_message = self._sent_at + self._seconds_between_messages() - now
             until_check = self._requested_at + CHECK_SECONDS - now
             if until_message <= 0:
-                await self.send(self._outbox.take())
+                # The option `interval` separates any two messages, so they cannot share a request.
+                await self.send(*([self._outbox.take()] if self._interval else self._outbox.take_batch()))
             elif until_check <= 0:
                 await self._request(self._channel.check)
             else:
@@ -84,9 +85,9 @@ class StreamSender:
         while not self._is_draining:
             await self._changed.wait()
 
-    async def send(self, content: dict[str, Any]) -> None:
+    async def send(self, *contents: dict[str, Any]) -> None:
         self._sent_at = time.monotonic()
-        await self._request(lambda: self._channel.append(content))
+        await self._request(lambda: self._channel.append(*contents))
 
     @property
     def _is_active(self) -> bool:
