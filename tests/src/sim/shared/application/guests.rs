@@ -113,6 +113,10 @@ impl Guest {
                 // Permitted by docs/shared.md#resets: a gap after a failover.
                 (Some("gap"), _) => ensure!(stage.has_reset(), "a gap without a reset of the engine: {object}"),
                 (Some("error"), _) if object["status"] == 503 && stage.may_refuse(relay) => has_ended = true,
+                // Permitted by docs/authorize.md#withdraw-a-right: 503 for a subscription that is still being opened.
+                (Some("error"), Right::Withdrawing(_) | Right::Withdrawn { .. }) if object["status"] == 503 => {
+                    has_ended = true;
+                }
                 (Some("error" | "unsubscribed"), Right::Withdrawing(_) | Right::Withdrawn { .. }) => {
                     ensure!(object["status"] == 403 || object["code"] == 4403, "a wrong refusal: {object}");
                     has_ended = true;
