@@ -191,7 +191,7 @@ fn listed_entries<'b>(body: &'b str, warnings: &mut Warnings) -> Result<SmallVec
     if has_unknown {
         warnings.check_object("", body, &Schema::of(&["messages", "auth"]))?;
     }
-    list("messages", messages)
+    message_list(messages)
 }
 
 fn entry_fields<'b>(entry: &'b RawValue, warnings: &mut Warnings) -> Result<EntryFields<'b>, Problem> {
@@ -221,9 +221,13 @@ fn too_many_pairs() -> Problem {
     ))
 }
 
-/// Reads a required list with 1 to [`PAIRS_MAX`] elements.
-fn list<'b>(name: &str, value: Option<&'b RawValue>) -> Result<SmallVec<&'b RawValue, 1>, Problem> {
-    let invalid = || malformed(format!("The field \"{name}\" must be a list with at least one element."));
+fn not_a_list(name: &str) -> Problem {
+    malformed(format!("The field \"{name}\" must be a list with at least one element."))
+}
+
+/// Reads the required list of 1 to [`PAIRS_MAX`] messages.
+fn message_list(value: Option<&RawValue>) -> Result<SmallVec<&RawValue, 1>, Problem> {
+    let invalid = || not_a_list("messages");
     let json = value.ok_or_else(invalid)?.get();
     // Counted first, because a long list of short elements takes many times its size in memory.
     match serde_json::from_str::<Vec<serde::de::IgnoredAny>>(json).map_err(|_| invalid())?.len() {
@@ -244,6 +248,21 @@ struct Defaults {
 /// The channels of one entry, which usually has only one.
 type ChannelNames = SmallVec<Arc<str>, 1>;
 
+fn channel_names(value: Option<&RawValue>) -> Result<ChannelNames, Problem> {
+    let json = value.map(RawValue::get).filter(|json| json.starts_with('[')).ok_or_else(|| not_a_list("channels"))?;
+    let mut names = ChannelNames::new();
+    let is_complete = members::all_strings(json, |text| {
+        names.extend((text.len() <= CHANNEL_BYTES_MAX).then(|| Arc::<str>::from(text)));
+        text.len() <= CHANNEL_BYTES_MAX && names.len() <= PAIRS_MAX
+    });
+    match names.len() {
+        count if count > PAIRS_MAX => Err(too_many_pairs()),
+        _ if !is_complete => Err(malformed("The field \"channels\" must list channel names or ids.")),
+        0 => Err(not_a_list("channels")),
+        _ => Ok(names),
+    }
+}
+
 fn read_entry(
     fields: &EntryFields,
     defaults: Defaults,
@@ -252,13 +271,7 @@ fn read_entry(
     let [channels, data, optional @ .., traceparent, tracestate] = *fields;
     let [kind, name, key, resent, token, user, delay, at, group, replace] =
         optional.map(|value| value.filter(|value| value.get() != "null"));
-    let channel = |value: &RawValue| {
-        let text = str_field("channels", Some(value)).ok().flatten().filter(|text| text.len() <= CHANNEL_BYTES_MAX);
-        text.as_deref()
-            .map(Arc::<str>::from)
-            .ok_or_else(|| malformed("The field \"channels\" must list channel names or ids."))
-    };
-    let channels = list("channels", channels)?.into_iter().map(channel).collect::<Result<_, _>>()?;
+    let channels = channel_names(channels)?;
     let JsonMessage { kind, payload, name, key, resent_ms, wait, group, replaces } =
         JsonMessage::parse(MessageFields { data, kind, name, key, resent, delay, at, group, replace }, config)?;
     let wait = if delay.or(at).is_some() { wait } else { defaults.wait };

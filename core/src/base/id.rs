@@ -45,6 +45,10 @@ impl ChannelId {
 
     /// Parses an id such as `D679-05F5`, in any case and with or without the hyphen.
     pub fn parse(text: &str, group: usize) -> Option<Self> {
+        // Most texts are names.
+        if text.len() / 2 != group {
+            return None;
+        }
         let (high, low) = text.split_once(['-', '_']).or_else(|| text.split_at_checked(group))?;
         if high.len() != group || low.len() != group || group > Self::GROUP_DIGITS_MAX {
             return None;

@@ -53,7 +53,18 @@ impl fmt::Display for BadName {
 
 /// Whether a byte stands for itself in a segment.
 fn is_plain(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b'@' | b'|' | b'=' | b'+' | b'~')
+    static IS_PLAIN: [bool; 256] = {
+        let mut table = [false; 256];
+        let mut rest = table.as_mut_slice();
+        while let [lower @ .., last] = rest {
+            let byte = lower.len() as u8;
+            *last =
+                byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b'@' | b'|' | b'=' | b'+' | b'~');
+            rest = lower;
+        }
+        table
+    };
+    IS_PLAIN.get(usize::from(byte)).is_some_and(|is_plain| *is_plain)
 }
 
 /// The bytes that stand for one byte of an id.
@@ -133,11 +144,13 @@ impl ChannelName {
         if invalid_rest(text).is_some() {
             return Err(BadName::Character(segments(text).find_map(explain_invalid).unwrap_or_default().into()));
         }
-        let segments = || text.as_bytes().split(|byte| char::from(*byte) == SEPARATOR);
-        if !(2..=SEGMENTS_MAX).contains(&segments().count()) {
+        let segments = text.as_bytes().split(|byte| char::from(*byte) == SEPARATOR);
+        let (count, has_empty) =
+            segments.fold((0, false), |(count, has_empty), segment| (count + 1, has_empty || segment.is_empty()));
+        if !(2..=SEGMENTS_MAX).contains(&count) {
             return Err(BadName::SegmentCount);
         }
-        if segments().any(<[u8]>::is_empty) {
+        if has_empty {
             return Err(BadName::EmptySegment);
         }
         Ok(())

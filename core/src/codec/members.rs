@@ -173,12 +173,36 @@ impl<'de, F: FnMut(&str, &str)> Visitor<'de> for EachMember<F> {
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut object: A) -> Result<(), A::Error> {
-        /// Allocates only for a name with escapes.
-        #[derive(serde::Deserialize)]
-        struct Name<'j>(#[serde(borrow)] std::borrow::Cow<'j, str>);
-
-        while let Some((Name(name), value)) = object.next_entry::<Name<'de>, &RawValue>()? {
+        while let Some((Text(name), value)) = object.next_entry::<Text<'de>, &RawValue>()? {
             self.0(&name, value.get());
+        }
+        Ok(())
+    }
+}
+
+/// Allocates only for a string with escapes.
+#[derive(serde::Deserialize)]
+struct Text<'j>(#[serde(borrow)] std::borrow::Cow<'j, str>);
+
+/// Calls `accepts` with each element of a list of strings, until it returns false. Returns whether it has accepted all.
+pub(crate) fn all_strings(list: &str, accepts: impl FnMut(&str) -> bool) -> bool {
+    serde_json::Deserializer::from_str(list).deserialize_seq(AllStrings(accepts)).is_ok()
+}
+
+struct AllStrings<F>(F);
+
+impl<'de, F: FnMut(&str) -> bool> Visitor<'de> for AllStrings<F> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut list: A) -> Result<(), A::Error> {
+        while let Some(Text(text)) = list.next_element()? {
+            if !self.0(&text) {
+                return Err(A::Error::custom("a string that is not accepted"));
+            }
         }
         Ok(())
     }

@@ -109,10 +109,9 @@ pub(crate) fn authorize(
     if let Some(identity) = identity {
         current.check(identity).map_err(Denied::Token)?;
     }
-    let namespace = namespaces.get(name.namespace());
     let absent = || {
-        let is_in_engine = namespace.is_some_and(|namespace| namespace.settings.shared);
-        if is_in_engine || intent != Intent::Manage && may_create(namespaces, principal, name) {
+        let is_in_engine = || namespaces.get(name.namespace()).is_some_and(|namespace| namespace.settings.shared);
+        if intent != Intent::Manage && may_create(namespaces, principal, name) || is_in_engine() {
             Ok(Access::Create(name.clone()))
         } else if current.lacks_definitions {
             Err(Denied::DefinitionsUnknown)
