@@ -123,6 +123,19 @@ faults! {
         ConfirmsBehindFence, "a publish by id is confirmed while the expiry of its channel is proposed";
     }
 
+    /// Faults of batches to many channels, with their descriptions.
+    OF_MULTICASTS {
+        CreatesBeyondLimit, "the creations of one batch exceed the limit of their namespace";
+        LeaksReservation, "a creation by first use keeps its place in the catalogue reserved";
+        CommitsPartWithoutReplica, "a part of a multicast is confirmed before its replica has it";
+        ReusesEncodedMessage, "the pairs of a later message get the encoding of an earlier one";
+        IgnoresRemovalUnderPart, "a part of a multicast gets no result if its channel is deleted";
+        RecordsNoUseOfPart, "a part of a multicast does not restart its channel's timeout";
+        KeepsChannelOfPart, "a channel never expires after a multicast";
+        MulticastsBehindFence, "a part of a multicast is confirmed while the expiry of its channel is proposed";
+        ExpiresUnderPart, "a channel expires while a part of a multicast is on its way to the directory";
+    }
+
     /// Faults of a webhook that keeps its channel, with their descriptions.
     OF_WEBHOOK_EXPIRY {
         ExpiresUnderNewWebhook, "a channel expires while a webhook for it is being committed";

@@ -29,6 +29,8 @@ const PIPELINED: u64 = 16;
 const PUBLISHERS: u64 = 64;
 const SUBSCRIBERS: u64 = 2;
 const NEW_CHANNELS: u64 = 500;
+/// Enough requests to new channels for the shard to free the state of idle ones, as a busy one does.
+const WARM_UP_TURNS: u64 = 3;
 /// The start of each key. The sequence and the floor after it are replaced in every iteration.
 const KEY_PREFIX: &str = "~k3Jx9QpL2mZa0123456789.";
 const FIRST_SEQUENCE: u64 = 1_000_000;
@@ -43,10 +45,11 @@ pub const CASES: &[Case] = &[
     Case { turns: 10, ..case(CONCURRENT_POSTS, PUBLISHERS, 14.0, concurrent_posts) },
     Case { turns: 10, ..case("POST /messages 200 B, durable, 64 publishers", PUBLISHERS, 16.0, durable_package_posts) },
     case("POST /messages 200 B to 2 subscribers", 1, 16.0, live_package_post),
-    Case { turns: 2, ..case("POST /messages 200 B to 500 new channels", NEW_CHANNELS, 26.0, new_channels) },
+    Case { turns: 2, ..case("POST /messages 200 B to 500 new channels", NEW_CHANNELS, 16.0, new_channels) },
+    Case { turns: 2, ..case("POST /messages 200 B to 500 existing channels", NEW_CHANNELS, 4.0, existing_channels) },
     Case {
         turns: 2,
-        ..case("POST /messages 200 B to 500 new channels, and their expiry", NEW_CHANNELS, 41.0, expiring_channels)
+        ..case("POST /messages 200 B to 500 new channels, and their expiry", NEW_CHANNELS, 22.0, expiring_channels)
     },
     case("publish 200 B, durable, as wrs.js, 16 per read", PIPELINED, 8.0, || as_wrs_js(true, 1)),
     case("publish 200 B, durable, as wrs.js, 16 channels per read", PIPELINED, 14.0, || as_wrs_js(true, PIPELINED)),
@@ -301,14 +304,20 @@ fn live_package_post() -> Result<Turn, Failure> {
     }))
 }
 
-/// One message to many offline users, each of whom gets a channel with a history. It includes the cleanup seconds later.
 fn new_channels() -> Result<Turn, Failure> {
-    /// Enough for the shard to free the state of idle channels, as a busy one does.
-    const WARM_UP_TURNS: usize = 3;
+    offline_users(0..)
+}
+
+fn existing_channels() -> Result<Turn, Failure> {
+    offline_users((0..WARM_UP_TURNS * NEW_CHANNELS).cycle())
+}
+
+/// One message to many offline users, each of whom has or gets a channel with a history. It includes the cleanup seconds later.
+fn offline_users(numbers: impl Iterator<Item = u64> + 'static) -> Result<Turn, Failure> {
     let mut rig = Rig::start("durable")?;
     let conn = rig.node.open(0);
     let data = json!(message());
-    let mut users = (0u64..).map(|number| number * 7_919 % 1_000_003);
+    let mut users = numbers.map(|number| number * 7_919 % 1_000_003);
     let mut turn = move || {
         let channels: Vec<_> =
             users.by_ref().take(NEW_CHANNELS as usize).map(|user| format!("device:u{user}")).collect();

@@ -9,7 +9,7 @@ use crate::base::time::Time;
 /// The work of one iteration, measured in bytes copied.
 const PER_ITERATION: usize = 8 << 20;
 /// The cost of handling one client or request, beside the bytes that are copied for it.
-const PER_ITEM: usize = 4 << 10;
+pub(crate) const PER_ITEM: usize = 4 << 10;
 
 /// The most chunks of a list that one step of a pass over channels or subscriptions handles.
 const CHUNKS_PER_STEP: usize = 8;

@@ -45,6 +45,11 @@ impl<K: Ord + Hash, V> LookupMap<K, V> {
         self.0.is_empty()
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    #[inline]
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
         self.0.get(key)
     }
@@ -63,6 +68,13 @@ impl<K: Ord + Hash, V> LookupMap<K, V> {
             self.0.shrink_to(2 * self.0.len());
         }
         Some(value)
+    }
+
+    /// Removes the entries that match, and returns their keys in order. `matches` must not depend on the order of its calls.
+    pub(crate) fn remove_if(&mut self, mut matches: impl FnMut(&mut V) -> bool) -> Vec<K> {
+        let mut keys: Vec<K> = self.0.extract_if(|_, value| matches(value)).map(|(key, _)| key).collect();
+        keys.sort_unstable();
+        keys
     }
 
     /// Returns the entries in key order.

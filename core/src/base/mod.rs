@@ -13,6 +13,7 @@ pub(crate) mod hint;
 pub(crate) mod id;
 pub(crate) mod lookup_map;
 pub(crate) mod name;
+pub(crate) mod name_table;
 pub(crate) mod pending_peers;
 pub(crate) mod random;
 pub(crate) mod scheduler;

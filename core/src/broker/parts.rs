@@ -30,6 +30,7 @@ use super::channels::statistics::Statistics;
 use super::channels::unused::UnusedChannels;
 use super::channels::updates::Unshared;
 use super::clients::bridge::Imports;
+use super::clients::multicast::Multicasts;
 use super::clients::publishes::Publishes;
 use super::clients::subscriptions::Subscriptions;
 use super::cluster::epochs::Epochs;
@@ -96,6 +97,7 @@ pub(super) struct Requests {
     pub(super) rechecks: RecheckRequests,
     pub(super) statistics: Statistics,
     pub(super) publishes: Publishes,
+    pub(super) multicasts: Multicasts,
 }
 
 impl Requests {
@@ -112,6 +114,7 @@ impl Requests {
             rechecks: RecheckRequests::default(),
             statistics: Statistics::default(),
             publishes: Publishes::default(),
+            multicasts: Multicasts::default(),
         }
     }
 }

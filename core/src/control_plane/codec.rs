@@ -116,14 +116,20 @@ pub(crate) fn encode(logged: &Logged, version: u8) -> Result<Bytes, UnsupportedC
     if since > version {
         return Err(UnsupportedChange { since });
     }
-    // The log keeps this buffer, so it is only as large as the creation of a basic channel.
-    let mut out = BytesMut::with_capacity(96);
+    // The log keeps this buffer, so it is only as large as the creation of a channel, with or without a name.
+    let has_name = matches!(&logged.command, Command::Create { channel, .. } if channel.name.is_some());
+    let mut out = BytesMut::with_capacity(if has_name { 192 } else { 96 });
     let (session, seq) = logged.from.map_or((0, 0), |(session, seq)| (session.0, seq));
     out.put_u8(since);
     out.put_u64_le(session);
     out.put_u64_le(seq);
     put_command(&mut out, &logged.command);
     Ok(out.freeze())
+}
+
+/// Returns the protocol version required to read an entry that [`decode`] has accepted.
+pub(super) fn since(entry: &[u8]) -> u8 {
+    entry.first().copied().unwrap_or(u8::MAX)
 }
 
 /// Decodes a log entry. Returns `None` if the bytes are invalid or of an unknown kind.

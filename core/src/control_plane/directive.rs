@@ -42,15 +42,8 @@ pub(crate) enum Directive {
     /// Replace all channels and members with this state on every shard. Then call
     /// [`Cluster::applied`](super::Cluster::applied) with its number.
     Restore(Box<State>),
-    /// Report the outcome of a proposal to its shard. It is issued once per proposal.
-    Settle {
-        /// The shard that proposed the change.
-        shard: ShardId,
-        /// The request id of the proposal.
-        ticket: Ticket,
-        /// The outcome.
-        outcome: Outcome,
-    },
+    /// Report the outcomes of proposals to their shards. Each proposal has exactly one, with its request id.
+    Settle(Vec<(ShardId, Ticket, Outcome)>),
     /// Send a message to the control plane of another node. Drop it if there is no link to that session.
     Post {
         /// The receiving session.

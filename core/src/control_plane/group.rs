@@ -222,8 +222,8 @@ impl Cluster {
             return self.apply_stopping(index, session);
         }
 
-        let logged = codec::decode(payload);
-        if !self.require_version(logged.as_ref().map_or(u8::MAX, codec::Logged::since)) {
+        let logged = self.proposals.take_decoded(payload).or_else(|| codec::decode(payload));
+        if !self.require_version(logged.as_ref().map_or(u8::MAX, |_| codec::since(payload))) {
             return;
         }
         let Some(logged) = logged else { return };
@@ -350,9 +350,10 @@ impl Cluster {
             return Err((numbers(&changes), why));
         }
         // Accept only changes whose encoded origin matches the sender's session and their sequence number.
+        // `Cluster::submit` has checked this node's own.
         let since = |(seq, bytes): &(u64, Bytes)| {
-            let logged = codec::decode(bytes)?;
-            (logged.from == Some((from, *seq)) && logged.is_catalogue_change()).then(|| logged.since())
+            let is_valid = |logged: codec::Logged| logged.from == Some((from, *seq)) && logged.is_catalogue_change();
+            (from == self.me.session || codec::decode(bytes).is_some_and(is_valid)).then(|| codec::since(bytes))
         };
         let newest = changes.iter().map(since).try_fold(0, |newest, since| Some(since?.max(newest)));
         let Some(newest) = newest.filter(|_| !changes.is_empty()) else {

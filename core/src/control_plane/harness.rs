@@ -549,7 +549,9 @@ impl Sim {
         }
         match directive {
             Directive::Apply { number, command } => self.apply(n, number, command),
-            Directive::Settle { ticket, outcome, .. } => self.settle(n, ticket.0, outcome),
+            Directive::Settle(outcomes) => {
+                outcomes.into_iter().for_each(|(_, ticket, outcome)| self.settle(n, ticket.0, outcome))
+            }
             Directive::Post { session, bytes } => self.post(n, session, bytes),
             Directive::Lease(until) => self.nodes.get_mut(&n).unwrap().lease = until,
             Directive::Expect(list) => {

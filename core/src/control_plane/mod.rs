@@ -313,9 +313,17 @@ impl Cluster {
         let asker = (from, ticket);
         let Some(seq) = self.next_proposal_seq(now, asker) else { return };
         let logged = Logged { from: Some((self.me.session, seq)), command };
-        match codec::encode(&logged, self.version()) {
-            Ok(bytes) => self.proposals.add(now, seq, asker, bytes),
-            Err(UnsupportedChange { .. }) => self.proposals.respond(asker, Outcome::TooNew),
+        let bytes = match codec::encode(&logged, self.version()) {
+            Ok(bytes) => bytes,
+            Err(UnsupportedChange { .. }) => return self.proposals.respond(asker, Outcome::TooNew),
+        };
+        // Every node would stop at an entry that does not decode. This node applies the result, like the others.
+        match codec::decode(&bytes).filter(Logged::is_catalogue_change) {
+            Some(decoded) => self.proposals.add(now, seq, asker, bytes, decoded),
+            None => {
+                self.drop_malformed(self.me.node, "change", &bytes);
+                self.proposals.refuse(asker);
+            }
         }
     }
 
@@ -545,8 +553,9 @@ impl Cluster {
             }
         }
         self.report_confirmed();
-        for (shard, ticket, outcome) in self.proposals.take_responses() {
-            self.output.push_back(Directive::Settle { shard, ticket, outcome });
+        let outcomes = self.proposals.take_responses();
+        if !outcomes.is_empty() {
+            self.output.push_back(Directive::Settle(outcomes));
         }
         self.publish_lease();
         if self.schedule.take_link_update() {

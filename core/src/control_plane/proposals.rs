@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::codec::Logged;
 use super::wire::Refusal;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{NodeSession, ShardId};
@@ -30,6 +31,8 @@ struct Pending {
     seq: u64,
     proposer: (ShardId, Ticket),
     bytes: Bytes,
+    /// What `bytes` decode to, until the entry is applied.
+    decoded: Option<Logged>,
     /// How many times it was sent to a leader that may have appended it.
     sends: u32,
     since: Time,
@@ -73,8 +76,13 @@ impl Proposals {
         Some(self.last_seq)
     }
 
-    pub(super) fn add(&mut self, now: Time, seq: u64, proposer: (ShardId, Ticket), bytes: Bytes) {
-        self.pending.push_back(Pending { seq, proposer, bytes, sends: 0, since: now });
+    pub(super) fn add(&mut self, now: Time, seq: u64, proposer: (ShardId, Ticket), bytes: Bytes, decoded: Logged) {
+        self.pending.push_back(Pending { seq, proposer, bytes, decoded: Some(decoded), sends: 0, since: now });
+    }
+
+    /// Returns what an entry of the log decodes to, if it is this node's oldest pending change.
+    pub(super) fn take_decoded(&mut self, entry: &Bytes) -> Option<Logged> {
+        self.pending.front_mut().filter(|change| change.bytes == entry)?.decoded.take()
     }
 
     /// Responds immediately that the change was not made.

@@ -33,6 +33,7 @@ mod link_message;
 mod link_tests;
 mod macros;
 mod message;
+pub(crate) mod multicast;
 mod node_command;
 pub(crate) mod operator;
 mod parts;

@@ -7,9 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::catalogue::Update;
 use super::keys::KeyCommand;
+use super::multicast::{PartResult, Parts};
 use super::rights::RightsMessage;
 use super::wildcards::WildcardCommand;
 use super::{Ledger, Step, Ticket};
@@ -62,8 +64,8 @@ pub(crate) enum CrowdWork {
 /// A command within one node. Shard 0 has the control plane and the links to other nodes.
 #[derive(Clone, Debug)]
 pub(crate) enum NodeCommand {
-    /// To shard 0: proposes a change for a client address. `Settled` follows once every shard has applied it.
-    Propose(Ticket, Box<Command>, Option<IpAddr>),
+    /// To shard 0: proposes changes, each for a client address. `Settled` follows for each, once every shard has applied it.
+    Propose(Vec<(Ticket, Box<Command>, Option<IpAddr>)>),
     /// From shard 0: applies the membership change with this index.
     Apply(u64, NodeChange),
     /// From shard 0: a new version of the catalogue. The shard acknowledges it with this number.
@@ -72,8 +74,8 @@ pub(crate) enum NodeCommand {
     Confirmed(u64),
     /// To shard 0: the shard has applied all changes up to this index.
     Applied(u64),
-    /// From shard 0: the outcome of a proposal.
-    Settled(Ticket, Outcome),
+    /// From shard 0: the outcomes of proposals.
+    Settled(SmallVec<(Ticket, Outcome), 1>),
 
     /// To shard 0: counts a client towards the node's limits, then requests admission from the channel's owner.
     Count {
@@ -110,6 +112,9 @@ pub(crate) enum NodeCommand {
     Wildcards(WildcardCommand),
     /// About the idempotency keys of a channel without a history.
     Keys(KeyCommand),
+    /// To the directory of the channels. `MulticastResults` follows, with the key of the multicast.
+    Multicast(Box<Parts>),
+    MulticastResults(u64, Vec<PartResult>),
     /// From shard 0, to a channel's directory, or on a req-repl channel to every shard: whether remote nodes have subscribers.
     /// If so, the shard sends `RemoteInterestAcknowledged`.
     RemoteInterest(ChannelId, bool),
@@ -161,10 +166,10 @@ pub(crate) enum NodeCommand {
 
     /// To the same shard: messages for the client with this serial number, whose adapter encodes them.
     DeliverToAdapter(u64, Bytes),
-    /// To shard 0: this channel of the sender seems to have timed out. `ExpiryEnded` follows.
-    Expire(ChannelId),
-    /// To a channel's owner: it is deleted, or stays and is checked again at this time.
-    ExpiryEnded(ChannelId, Option<Time>),
+    /// To shard 0: these channels of the sender seem to have timed out. `ExpiriesEnded` follows for each.
+    Expire(Vec<ChannelId>),
+    /// To the channels' owner: each is deleted, or stays and is checked again at the given time.
+    ExpiriesEnded(Vec<(ChannelId, Option<Time>)>),
     /// To the same shard: requests wait for its history store.
     StoreRequests,
     /// To all shards: the catalogue has the feeds and webhooks that the engine had when the node started.
@@ -183,6 +188,7 @@ impl NodeCommand {
             self,
             NodeCommand::RemoteInterest(..)
                 | NodeCommand::RemoteInterestAcknowledged(_)
+                | NodeCommand::MulticastResults(..)
                 | NodeCommand::Serves
                 | NodeCommand::RemoteStepStopped(..)
                 | NodeCommand::Sealed(..)

@@ -1,9 +1,11 @@
 //! `POST /messages`: publishes messages to many channels. A *pair* is one message for one channel, and has its own result.
 //!
-//! Each pair is published like a single POST, in its own deferred task, so that a large batch does not delay other clients. The pairs of a
+//! Each pair is checked like a single POST. A large batch takes several *steps*, each a deferred task, so that it does not delay other
+//! clients. The pairs of a step that go to histories in memory are published together, as one multicast. The pairs of a
 //! channel that is being created wait, and keep their order. A request with one pair, which the client libraries mostly send, is published
 //! at once, and its receipt precedes the deliveries.
 
+mod gathered;
 mod order;
 mod request;
 
@@ -20,10 +22,12 @@ use crate::api::batch::{put_results, read_batch};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::api::{Receipts, Response};
+use crate::base::allowance::{PER_ITEM, step_size};
 use crate::base::id::ChannelId;
 use crate::base::serial_map::SerialMap;
-use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
+use crate::broker::bus::interface::{AdapterId, Key, Notification, PartReceipt, Tag};
 use crate::model::name::ChannelName;
+use gathered::Gathered;
 use request::{Append, Awaited, Batch, Client};
 
 pub(super) const ID: AdapterId = AdapterId(9);
@@ -32,11 +36,15 @@ pub(super) const ID: AdapterId = AdapterId(9);
 const BATCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The memory that is charged for each pair, beside the request's body.
 const PAIR_BYTES: usize = 512;
+/// A step ends once its pairs have copied this many bytes.
+const STEP_BYTES: usize = 1 << 20;
 
 /// What a request to the broker is for.
 #[derive(Debug)]
 enum Purpose {
     Receipt(Append),
+    /// The pair of each part, and the number of parts without a result.
+    Multicast(Vec<usize>, usize),
     Creation(ChannelName),
     /// The user's rights on its channels.
     Rights,
@@ -103,20 +111,54 @@ impl Batches {
         io.broker.ask_backend(&mut io.cx, tag, identity, channels);
     }
 
-    /// Starts the next pair of a batch. Returns the work that this took.
-    fn start_next(&mut self, io: &mut Io, key: Key) -> Option<usize> {
+    /// Starts the next pairs of a batch. Returns the work that this took, beside the cost of a task.
+    fn step(&mut self, io: &mut Io, key: Key) -> Option<usize> {
         let batch = self.batches.get_mut(&key)?;
-        let (work, awaited) = batch.start_next(io)?;
+        let (mut pairs, mut bytes, pairs_max) = (0, 0, step_size(io.cx.config.list_chunk));
+        let mut gathered = Gathered::default();
+        io.broker.use_responses(batch.backend_responses());
+        while pairs < pairs_max
+            && bytes < STEP_BYTES
+            && let Some((work, awaited)) = batch.start_next(io, &mut gathered)
+        {
+            (pairs, bytes) = (pairs + 1, bytes + work);
+            match awaited {
+                Some(Awaited::Receipt(tag, append)) => self.requests.insert(tag.key, (key, Purpose::Receipt(append))),
+                Some(Awaited::Creation(tag, name)) => self.requests.insert(tag.key, (key, Purpose::Creation(name))),
+                None => {}
+            }
+            if !batch.has_pairs_to_start() {
+                break;
+            }
+        }
+        io.broker.use_responses(None);
+        if let Some((multicast, pairs)) = gathered.finish() {
+            let (tag, open) = (new_tag(io), pairs.len());
+            io.broker.publish_multicast(&mut io.cx, tag, batch.client().conn, multicast);
+            self.requests.insert(tag.key, (key, Purpose::Multicast(pairs, open)));
+        }
         if batch.has_pairs_to_start() {
             spawn(io, key);
         }
-        let (tag, purpose) = match awaited {
-            Some(Awaited::Receipt(tag, append)) => (tag, Purpose::Receipt(append)),
-            Some(Awaited::Creation(tag, name)) => (tag, Purpose::Creation(name)),
-            None => return Some(work),
-        };
-        self.requests.insert(tag.key, (key, purpose));
-        Some(work)
+        Some(bytes + PER_ITEM * pairs.saturating_sub(1))
+    }
+
+    /// Some parts of a multicast have their results.
+    fn on_receipts(&mut self, io: &mut Io, request: Key, receipts: Vec<PartReceipt>) {
+        let Some((key, Purpose::Multicast(pairs, open))) = self.requests.get_mut(&request) else { return };
+        let key = *key;
+        let Some(batch) = self.batches.get_mut(&key) else { return };
+        *open -= receipts.len();
+        for PartReceipt { index, result } in receipts {
+            if let Some(pair) = pairs.get(index) {
+                batch.on_part_result(io, *pair, result);
+            }
+        }
+        if *open == 0 {
+            self.requests.remove(&request);
+            io.broker.end_multicast(&mut io.cx, request);
+            self.respond_if_done(io, key);
+        }
     }
 
     fn remove(&mut self, io: &mut Io, key: Key) -> Option<Box<Batch>> {
@@ -124,7 +166,9 @@ impl Batches {
         if !batch.is_done() {
             let own = self.requests.iter().filter(|(_, (batch, _))| *batch == key);
             for request in own.map(|(request, _)| request).collect::<Vec<_>>() {
-                self.requests.remove(&request);
+                if let Some((_, Purpose::Multicast(..))) = self.requests.remove(&request) {
+                    io.broker.end_multicast(&mut io.cx, request);
+                }
             }
             batch.end_publishes(io);
         }
@@ -157,6 +201,9 @@ impl Batches {
 
 impl Adapter for Batches {
     fn on_broker(&mut self, io: &mut Io, request: Key, notification: Notification) {
+        if let Notification::Multicast(receipts) = notification {
+            return self.on_receipts(io, request, receipts);
+        }
         let Some((key, purpose)) = self.requests.remove(&request) else { return };
         let Some(batch) = self.batches.get_mut(&key) else { return };
         // A batch has one task while it has pairs to start.
@@ -195,7 +242,7 @@ impl Adapter for Batches {
     }
 
     fn on_task(&mut self, io: &mut Io, key: Key) -> usize {
-        let work = self.start_next(io, key);
+        let work = self.step(io, key);
         self.respond_if_done(io, key);
         work.unwrap_or(0)
     }

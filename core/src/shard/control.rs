@@ -489,8 +489,10 @@ impl Control {
                 self.continue_restoring(io);
             }
             Directive::Confirmed(number) => broker.confirm_everywhere(cx, number),
-            Directive::Settle { shard, ticket, outcome } => {
-                broker.send_command(cx, shard, NodeCommand::Settled(ticket, outcome))
+            Directive::Settle(outcomes) => {
+                for (shard, ticket, outcome) in outcomes {
+                    broker.settle(cx, shard, ticket, outcome);
+                }
             }
             Directive::Post { .. } if self.is_silent => {}
             Directive::Post { session: node_session, bytes } => {

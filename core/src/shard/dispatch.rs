@@ -207,7 +207,7 @@ impl Dispatcher<'_> {
             (ControlRequest::Measure { from, ticket }, None) => operator::send_metrics(&mut self.io, from, ticket),
             // Shard 0 has no control plane if the node could not start.
             (ControlRequest::Propose { from, ticket, .. }, None) => {
-                self.io.broker.send_command(&mut self.io.cx, from, NodeCommand::Settled(ticket, Outcome::NoLeader));
+                self.io.broker.settle(&mut self.io.cx, from, ticket, Outcome::NoLeader);
             }
             (ControlRequest::Operate { from, ticket, .. }, None) => {
                 self.io.broker.send_command(

@@ -11,6 +11,7 @@ use crate::auth::channel_pattern::ClaimPath;
 use crate::auth::grant::Denied;
 use crate::auth::identity::{Identity, StrayClaim, TokenError};
 use crate::base::boxed_map::BoxedMap;
+use crate::base::name_table::NameTable;
 use crate::base::text::{self, shorten};
 use crate::model::channel::Channel;
 use crate::model::feed::Feed;
@@ -222,7 +223,7 @@ impl Namespace {
 /// All namespaces of a node.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Namespaces {
-    by_name: BoxedMap<String, Namespace>,
+    by_name: NameTable<Namespace>,
     /// The claims that any rule reads.
     read_claims: BTreeSet<StrayClaim>,
     digest: u64,
@@ -235,7 +236,7 @@ fn claims_read_by_settings(config: &Config) -> impl Iterator<Item = StrayClaim> 
 
 impl Namespaces {
     pub(crate) fn limits(&self) -> impl Iterator<Item = (&str, NamespaceLimits)> {
-        self.by_name.iter().map(|(name, namespace)| (name.as_str(), namespace.limits))
+        self.iter().map(|(name, namespace)| (name, namespace.limits))
     }
 
     /// The namespaces at start-up. [`prepare`](super::prepare) reports errors in them. Here, an error allows nothing.
@@ -264,7 +265,7 @@ impl Namespaces {
         }
         let paths = namespaces.values().flat_map(|namespace: &Namespace| namespace.rules.claims());
         let read_claims = paths.filter_map(claim_read_by).chain(claims_read_by_settings(config)).collect();
-        Ok(Namespaces { by_name: namespaces, read_claims, digest: digest::of_namespaces(&json) })
+        Ok(Namespaces { by_name: namespaces.into_iter().collect(), read_claims, digest: digest::of_namespaces(&json) })
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -379,7 +380,7 @@ impl Namespaces {
     }
 
     pub(super) fn is_any_bridged(&self) -> bool {
-        self.by_name.values().any(|namespace| namespace.bridge != Directions::default())
+        self.iter().any(|(_, namespace)| namespace.bridge != Directions::default())
     }
 
     /// Redis returns a node's own messages without a mark, so a channel with both directions would get them twice.
@@ -393,7 +394,7 @@ impl Namespaces {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &Namespace)> {
-        self.by_name.iter().map(|(name, namespace)| (name.as_str(), namespace))
+        self.by_name.iter()
     }
 }
 

@@ -13,6 +13,7 @@ mod endless_load_simulation;
 mod feed_simulation;
 mod history_simulation;
 mod limits_simulation;
+mod multicast_simulation;
 mod node_simulation;
 mod presence_simulation;
 mod raft_exhaustive;

@@ -8,7 +8,8 @@ use crate::auth::tokens::Restriction;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::time::Time;
 use crate::broker::access::quotas::{self, Headroom};
-use crate::broker::bus::interface::Key;
+use crate::broker::bus::interface::{Key, Tag};
+use crate::broker::clients::multicast::{self, EncodedMessage, Multicast};
 use crate::broker::clients::publishes;
 use crate::broker::clients::publishes::Publisher;
 use crate::broker::router::{BatchOptions, NewMessage, Sender};
@@ -158,6 +159,32 @@ impl Broker {
     ) {
         let sent = self.requests.publishes.publish(&mut self.shared.bus(cx), publisher, options, messages);
         self.send_receipts(cx, sent);
+    }
+
+    /// Whether a publish to a channel can be a part of a multicast.
+    pub(crate) fn accepts_multicast(&mut self, cx: &mut Cx, id: ChannelId) -> bool {
+        let bus = &self.shared.bus(cx);
+        bus.catalogue.is(id, |channel| multicast::accepts(bus, id, channel))
+    }
+
+    /// After [`Broker::accepts_multicast`]: adds a part, unless a quota refuses it.
+    pub(crate) fn add_to_multicast(
+        &mut self,
+        cx: &mut Cx,
+        multicast: &mut Multicast,
+        publisher: (&Grant, IpAddr),
+        message: &EncodedMessage,
+    ) -> Result<(), PublishError> {
+        multicast.add(&mut self.shared.bus(cx), publisher, message)
+    }
+
+    /// `Notification::Multicast` follows, until every part has its result. Call [`Broker::end_multicast`] afterwards.
+    pub(crate) fn publish_multicast(&mut self, cx: &mut Cx, tag: Tag, conn: ConnId, multicast: Multicast) {
+        self.requests.multicasts.publish(&mut self.shared.bus(cx), tag, conn, multicast);
+    }
+
+    pub(crate) fn end_multicast(&mut self, cx: &mut Cx, key: Key) {
+        self.requests.multicasts.end(&mut self.shared.bus(cx), key);
     }
 
     /// Whether [`Broker::publish_message`] could overtake messages of this connection whose idempotency keys are being checked.

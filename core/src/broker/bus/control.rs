@@ -1,20 +1,27 @@
 //! This shard's pending requests to shard 0 and the control plane: catalogue changes, operator requests and metrics.
 //! A *proposal* asks Raft to commit a change. If the node has an *engine* (a shared Redis store), revocations of users and the
 //! definitions of shared feeds and webhooks are sent there instead.
+//!
+//! Proposals and their outcomes travel in lists: what one input causes is sent together, with one message for each shard.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::Bus;
+use smallvec::SmallVec;
+
+use super::by_shard::ByShard;
 use super::interface::{ControlRequest, Notification, Tag};
 use super::reservations::{Reservations, Resource};
+use super::{Bus, Deferred};
 use crate::auth::admission::CreateRates;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
 use crate::base::lookup_map::{HashKey, KeyedMap};
+use crate::base::serial_map::SerialMap;
 use crate::effect::Effect;
-use crate::model::catalogue::{Command, Outcome};
+use crate::model::catalogue::{Command, CreationLimits, Outcome};
+use crate::model::channel::Channel;
 use crate::model::definition::{DefinitionError, Edit};
 use crate::model::name::ChannelName;
 use crate::model::operator::{Operation, Refused, Standing};
@@ -75,7 +82,10 @@ struct MetricsSum {
 
 #[derive(Debug)]
 pub(in crate::broker) struct ControlRequests {
-    proposals: BTreeMap<Ticket, Proposer>,
+    proposals: SerialMap<Ticket, Proposer>,
+    /// These two wait for [`Deferred::Proposals`].
+    unsent_proposals: Vec<(Ticket, Box<Command>, Option<IpAddr>)>,
+    unsent_outcomes: ByShard<(Ticket, Outcome)>,
     operations: BTreeMap<Ticket, Tag>,
     /// The requests to revoke a user or lift a revocation that await the engine's response. Only a request to lift has the user.
     in_engine: BoxedMap<Ticket, (Tag, Option<Arc<str>>)>,
@@ -85,7 +95,7 @@ pub(in crate::broker) struct ControlRequests {
     /// On shard 0: how fast each address creates channels.
     create_rates: CreateRates,
     /// On shard 0: the proposals that wait for each [`Proposer::Shared`]. The first is the one that was passed on.
-    shared: KeyedMap<ChannelName, Vec<(ShardId, Ticket)>>,
+    shared: KeyedMap<ChannelName, SmallVec<(ShardId, Ticket), 1>>,
     channel_reservations: Reservations<Proposal>,
     token_reservations: Reservations<Proposal>,
 }
@@ -95,6 +105,8 @@ impl ControlRequests {
         let (proposals, operations, metrics) = Default::default();
         ControlRequests {
             proposals,
+            unsent_proposals: Vec::new(),
+            unsent_outcomes: ByShard::default(),
             operations,
             in_engine: BoxedMap::new(),
             edits: BoxedMap::new(),
@@ -116,7 +128,28 @@ impl ControlRequests {
     ) {
         let ticket = bus.next_ticket();
         self.proposals.insert(ticket, proposer);
-        bus.send_to_shard(FIRST_SHARD, NodeCommand::Propose(ticket, Box::new(command), from));
+        self.schedule_sending(bus);
+        self.unsent_proposals.push((ticket, Box::new(command), from));
+    }
+
+    /// Reports the outcome of a proposal to its shard.
+    pub(in crate::broker) fn settle(&mut self, bus: &mut Bus, shard: ShardId, ticket: Ticket, outcome: Outcome) {
+        self.schedule_sending(bus);
+        self.unsent_outcomes.push(shard, (ticket, outcome));
+    }
+
+    fn schedule_sending(&self, bus: &mut Bus) {
+        if self.unsent_proposals.is_empty() && self.unsent_outcomes.is_empty() {
+            bus.defer(Deferred::Proposals);
+        }
+    }
+
+    /// Handles [`Deferred::Proposals`].
+    pub(in crate::broker) fn send(&mut self, bus: &mut Bus) {
+        self.unsent_outcomes.send(bus, NodeCommand::Settled);
+        if !self.unsent_proposals.is_empty() {
+            bus.send_to_shard(FIRST_SHARD, NodeCommand::Propose(std::mem::take(&mut self.unsent_proposals)));
+        }
     }
 
     /// Changes a definition in the engine, from where it reaches the catalogues of all relays.
@@ -127,7 +160,7 @@ impl ControlRequests {
                 return bus.notify(tag, Notification::NotDefined(DefinitionError::Unavailable));
             }
             Proposer::Adapter(tag) => _ = self.edits.insert(ticket, (tag, name.clone())),
-            _ => _ = self.proposals.insert(ticket, proposer),
+            _ => self.proposals.insert(ticket, proposer),
         }
         bus.send_to_engine(Content::Define(Define { ticket: ticket.0, name, edit }));
     }
@@ -153,33 +186,26 @@ impl ControlRequests {
         {
             if self.reservations(resource).wait(Proposal { from, ticket, command, address }).is_some() {
                 bus.limit_reached(Limit::Channels);
-                bus.send_to_shard(from, NodeCommand::Settled(ticket, Outcome::Full));
+                self.settle(bus, from, ticket, Outcome::Full);
             }
             return;
         }
-        let refusal = match (&*command, name) {
-            (_, Some(name)) if bus.catalogue.find(name.as_str()).is_some() => Some(Outcome::Taken),
-            (Command::Create { limits, .. }, Some(name))
-                if bus.catalogue.namespace_len(name.namespace()) >= limits.total =>
-            {
-                Some(Outcome::Full)
-            }
-            (Command::Create { channel, .. }, _) if !bus.catalogue.feeds().has_room_for(channel) => Some(Outcome::Full),
-            (Command::Create { .. }, _) => self.check_creation(bus, address),
-            (Command::Admit { .. }, _) if Resource::Token.room(bus.catalogue, bus.config.channels_max) == 0 => {
+        let refusal = match &*command {
+            Command::Create { channel, limits, .. } => self.check_creation(bus, channel, *limits, address),
+            Command::Admit { .. } if Resource::Token.room(bus.catalogue, bus.config.channels_max) == 0 => {
                 Some(Outcome::Full)
             }
             _ => None,
         };
         if let Some(refusal) = refusal {
-            return bus.send_to_shard(from, NodeCommand::Settled(ticket, refusal));
+            return self.settle(bus, from, ticket, refusal);
         }
         if let Some(resource) = resource {
             // The outcome must pass this shard, which releases the reservation.
             self.reservations(resource).reserve();
             let proposer = match name {
                 Some(name) => {
-                    self.shared.insert(name.clone(), vec![(from, ticket)]);
+                    self.shared.insert(name.clone(), [(from, ticket)].into());
                     Proposer::Shared(name.clone())
                 }
                 None => Proposer::Reserving(resource, from, ticket),
@@ -205,7 +231,7 @@ impl ControlRequests {
         // Without a leader, the waiting proposals would time out one after another.
         if matches!(outcome, Outcome::NoLeader | Outcome::Unknown) {
             for Proposal { from, ticket, .. } in reservations.take_waiting() {
-                bus.send_to_shard(from, NodeCommand::Settled(ticket, Outcome::NoLeader));
+                self.settle(bus, from, ticket, Outcome::NoLeader);
             }
         }
     }
@@ -215,9 +241,27 @@ impl ControlRequests {
         self.reservations(resource).next_decided(resource.room(bus.catalogue, bus.config.channels_max))
     }
 
-    /// Returns the refusal if a new channel exceeds a limit of the node.
-    fn check_creation(&mut self, bus: &mut Bus, address: Option<IpAddr>) -> Option<Outcome> {
-        if bus.catalogue.len() as u64 >= bus.config.channels_max {
+    /// Returns the refusal if a new channel exceeds a limit.
+    fn check_creation(
+        &mut self,
+        bus: &mut Bus,
+        channel: &Channel,
+        limits: CreationLimits,
+        address: Option<IpAddr>,
+    ) -> Option<Outcome> {
+        let (catalogue, name) = (bus.catalogue, channel.name.as_ref());
+        let is_full = name.is_some_and(|name| catalogue.namespace_len(name.namespace()) >= limits.total)
+            || !catalogue.feeds().has_room_for(channel);
+        let is_node_full = catalogue.len() as u64 >= bus.config.channels_max;
+        // The proposer has just searched for the name, and the log refuses one that is taken. It only must not count towards a limit.
+        let meets_limit = is_full || is_node_full || address.is_some() && bus.config.create_rate_max > 0;
+        if meets_limit && name.is_some_and(|name| catalogue.find(name.as_str()).is_some()) {
+            return Some(Outcome::Taken);
+        }
+        if is_full {
+            return Some(Outcome::Full);
+        }
+        if is_node_full {
             bus.limit_reached(Limit::Channels);
             return Some(Outcome::Full);
         }
@@ -233,7 +277,7 @@ impl ControlRequests {
             outcome = Outcome::Taken;
         }
         for (shard, ticket) in self.shared.remove(name).unwrap_or_default() {
-            bus.send_to_shard(shard, NodeCommand::Settled(ticket, outcome));
+            self.settle(bus, shard, ticket, outcome);
             if outcome == Outcome::Created {
                 outcome = Outcome::Taken;
             }

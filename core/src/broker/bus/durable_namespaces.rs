@@ -3,8 +3,8 @@
 //! Such a channel is *due* for conversion if it was created on first use. Until it is converted, this shard refuses publishes that ask for
 //! a receipt, and requests to its name wait. `channels/conversions` and `channels/open` propose the conversions.
 
-use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
+use crate::base::name_table::NameTable;
 use crate::base::time::Time;
 use crate::model::catalogue::Catalogue;
 use crate::model::channel::Channel;
@@ -13,7 +13,7 @@ use crate::model::channel::Channel;
 pub(in crate::broker) struct DurableNamespaces {
     /// By namespace: the settings of a channel that is created on first use, and since when conversions are due. Empty while a member runs
     /// too old a version, or a live node is known to have other namespaces.
-    on_use: BoxedMap<String, (Channel, Time)>,
+    on_use: NameTable<(Channel, Time)>,
     /// False while a live node has not reported its namespaces. Nothing is converted then, and nothing is confirmed from memory.
     is_agreed: bool,
 }
@@ -26,7 +26,7 @@ impl DurableNamespaces {
         now: Time,
     ) {
         let due_since = |name: &str| self.on_use.get(name).map_or(now, |(_, since)| *since);
-        let on_use = on_use.map(|(name, channel)| (name.to_owned(), (channel.clone(), due_since(name)))).collect();
+        let on_use = on_use.map(|(name, channel)| (name, (channel.clone(), due_since(name)))).collect();
         *self = DurableNamespaces { on_use, is_agreed };
     }
 
@@ -34,8 +34,8 @@ impl DurableNamespaces {
         self.is_agreed
     }
 
-    pub(in crate::broker) fn names(&self) -> impl Iterator<Item = &String> {
-        self.on_use.keys()
+    pub(in crate::broker) fn names(&self) -> impl Iterator<Item = &str> {
+        self.on_use.iter().map(|(name, _)| name)
     }
 
     #[inline]

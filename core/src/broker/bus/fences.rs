@@ -3,8 +3,10 @@
 //! A *fence* marks a channel that some node may be about to delete. Until the fence is lifted or the channel is deleted, this shard
 //! confirms no new publish on the channel, and requests to its name wait. `channels/fencing` sets the fences.
 
-use crate::base::boxed_map::BoxedMap;
+use smallvec::SmallVec;
+
 use crate::base::id::{ChannelId, NodeSession, ShardId};
+use crate::base::lookup_map::LookupMap;
 use crate::base::time::Time;
 use crate::peer_message::{Activity, Ticket};
 
@@ -31,13 +33,13 @@ pub(in crate::broker) struct Fenced {
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Fences {
     /// The nodes that have set a fence on each channel. Several nodes can try to delete the same channel.
-    by_channel: BoxedMap<ChannelId, Vec<NodeSession>>,
+    by_channel: LookupMap<ChannelId, SmallVec<NodeSession, 1>>,
 }
 
 impl Fences {
     #[inline]
     pub(in crate::broker) fn contains(&self, channel: ChannelId) -> bool {
-        !self.by_channel.is_empty() && self.by_channel.contains_key(&channel)
+        !self.by_channel.is_empty() && self.by_channel.get(&channel).is_some()
     }
 
     pub(in crate::broker) fn set(&mut self, channel: ChannelId, by: NodeSession) {
@@ -56,16 +58,15 @@ impl Fences {
 
     /// Lifts the fences of node sessions that have ended, whose proposals no longer apply. Returns the channels that have none left.
     pub(in crate::broker) fn on_nodes_ended(&mut self, ended: &[NodeSession]) -> Vec<ChannelId> {
-        let freed = self.by_channel.extract_if(.., |_, nodes| {
+        self.by_channel.remove_if(|nodes| {
             nodes.retain(|node| !ended.contains(node));
             nodes.is_empty()
-        });
-        freed.map(|(channel, _)| channel).collect()
+        })
     }
 
     /// This node was evicted. Returns the channels that had a fence.
     pub(in crate::broker) fn reset(&mut self) -> Vec<ChannelId> {
-        std::mem::take(&mut self.by_channel).keys().copied().collect()
+        self.by_channel.remove_if(|_| true)
     }
 
     /// Returns whether the channel had a fence.

@@ -378,6 +378,15 @@ pub(crate) enum RightsChange {
     Unknown(BackendError),
 }
 
+/// The result of one part of a multicast.
+#[derive(Debug)]
+pub(crate) struct PartReceipt {
+    /// The position at which the part was added.
+    pub(crate) index: usize,
+    /// The cursor after the message, and the number of subscribers.
+    pub(crate) result: Result<(Cursor, u64), PublishError>,
+}
+
 /// What the broker reports about one client or request.
 #[derive(Debug)]
 pub(crate) enum Notification {
@@ -399,6 +408,8 @@ pub(crate) enum Notification {
         cursor: Option<Cursor>,
         clients: u64,
     },
+    /// The results of some parts of a multicast.
+    Multicast(Vec<PartReceipt>),
     /// A page of a history, which may contain the end of a closed stream. See `stream_end::take_end`.
     /// The cursor is [`Gap::translated`].
     Page(Box<Page>, Option<Cursor>),

@@ -3,6 +3,7 @@
 //! Each part gets them as a `Bus`. Long work runs as a *pass* of bounded *steps*, so that it cannot block the event loop.
 //! *Siblings* are the other shards of this node, and the *engine* is the Redis store that stateless servers share.
 
+pub(super) mod by_shard;
 pub(crate) mod calls;
 pub(super) mod control;
 pub(super) mod durable_namespaces;
@@ -16,6 +17,7 @@ pub(super) mod quota_state;
 pub(super) mod relays;
 pub(super) mod reservations;
 pub(super) mod retired;
+pub(super) mod uncounted;
 pub(super) mod withdrawals;
 
 use std::collections::btree_map::Entry;
@@ -26,6 +28,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use self::outcomes::CreateError;
+use super::history;
 use super::history::event::StoreEvent;
 use super::history::page::StoredBatch;
 use super::router::authority::Authority;
@@ -70,7 +73,7 @@ use interface::{
 use quota_state::Quotas;
 
 /// The most events for which the queue keeps memory while it is empty.
-const IDLE_CAPACITY: usize = 64;
+const IDLE_CAPACITY: usize = 256;
 /// With this divisor, an urgent step is as large as eight ordinary ones on a server, and as one with the simulators' small `list_chunk`.
 const CHUNK_PER_URGENT_STEP: usize = 32;
 /// Enough bytes for the error message of any refusal.
@@ -149,12 +152,10 @@ pub(super) enum Deferred {
     /// A step of one of the broker's own operations has this result.
     StepDone(Tag, Box<Notification>),
     UnfollowIfIdle(ChannelId),
-    /// A channel was last used at `active`, as far as the cluster knew at `asked`.
-    Expire {
-        channel: ChannelId,
-        asked: Time,
-        active: Time,
-    },
+    /// Send the proposals and the outcomes that [`control::ControlRequests`] has collected.
+    Proposals,
+    /// When these channels were last used, as far as the cluster knew at the first time.
+    Expire(Time, Vec<(ChannelId, Time)>),
     /// All shards were asked whether these channels are unused. See `channels/fencing`.
     Fenced(Vec<fences::Fenced>),
     /// The statistics query of this inspection of unused channels is complete.
@@ -198,6 +199,7 @@ pub(super) struct Common {
     pub(super) report_timer: Option<Time>,
     pub(super) quotas: Quotas,
     pub(super) fences: fences::Fences,
+    pub(super) uncounted: uncounted::Uncounted,
     pub(super) durable_namespaces: durable_namespaces::DurableNamespaces,
     /// The round trip to the farthest node, in units of 10 ms.
     pub(super) distance: usize,
@@ -692,6 +694,21 @@ impl<'a> Bus<'a> {
 
     pub(super) fn unthrottle(&mut self, conns: impl IntoIterator<Item = ConnId>) {
         self.common.events.extend(conns.into_iter().map(BrokerEvent::Unthrottled));
+    }
+
+    /// A primary has confirmed or refused a batch. Returns it unless it was confirmed before, which happens if it was sent again.
+    #[inline]
+    pub(super) fn take_confirmed(&mut self, channel: ChannelId, number: u64) -> Option<history::Batch> {
+        let batch = self.router.outgoing.take(channel, number)?;
+        self.resume_publishers(channel);
+        Some(batch)
+    }
+
+    /// Resumes the publishers that a channel's backlog has paused, if it has shrunk enough.
+    #[inline]
+    pub(super) fn resume_publishers(&mut self, channel: ChannelId) {
+        let resumed = self.router.outgoing.resumed(channel);
+        self.unthrottle(resumed);
     }
 
     /// Closes the flow control windows of some nodes, and resumes whatever waited for them.

@@ -9,6 +9,7 @@ use crate::auth::account::Account;
 use crate::base::allowance::scaled;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ConnId, ShardId};
+use crate::base::name_table::NameTable;
 use crate::base::time::Time;
 use crate::model::catalogue::Catalogue;
 use crate::model::name::ChannelName;
@@ -35,7 +36,7 @@ fn interval(rate: u64) -> Duration {
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Quotas {
-    namespaces: BoxedMap<Arc<str>, NamespaceLimits>,
+    namespaces: NameTable<NamespaceLimits>,
     limits_messages: bool,
     /// The single-channel clients that may publish because of a rule for anonymous clients, by serial number.
     anonymous: BTreeSet<u64>,
@@ -57,9 +58,9 @@ pub(in crate::broker) struct Quotas {
 impl Quotas {
     /// Returns whether the namespaces or their limits have changed.
     pub(in crate::broker) fn set_namespaces(&mut self, namespaces: &Namespaces) -> bool {
-        let new: BoxedMap<_, _> = namespaces.limits().map(|(name, limits)| (name.into(), limits)).collect();
+        let new: NameTable<_> = namespaces.limits().collect();
         self.limits_messages =
-            new.values().any(|limits| limits.message_size.limit().or(limits.message_rate.limit()).is_some());
+            new.iter().any(|(_, limits)| limits.message_size.limit().or(limits.message_rate.limit()).is_some());
         std::mem::replace(&mut self.namespaces, new) != self.namespaces
     }
 

@@ -71,7 +71,7 @@ impl Conversions {
             && bus.common.durable_namespaces.is_agreed()
             && bus.members().live_sessions().next() == Some(bus.node_session());
         let names = bus.common.durable_namespaces.names().filter(|name| runs && bus.catalogue.namespace_len(name) > 0);
-        self.remaining = names.cloned().collect();
+        self.remaining = names.map(str::to_owned).collect();
         (self.after, self.is_incomplete) = (None, false);
         self.set_timer(bus);
     }

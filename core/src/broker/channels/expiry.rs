@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::base::allowance::next_iteration;
-use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
+use crate::base::lookup_map::LookupMap;
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::{Bus, Timer};
 use crate::broker::directory::usage;
@@ -19,14 +19,13 @@ pub(in crate::broker) const IN_PROGRESS_MAX: usize = 512;
 /// An expiry that takes longer, for example because a node does not respond, no longer holds up others.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The channels whose timeout has passed as far as this shard knows. A limited number at a time is checked with the other shards
-/// and then deleted.
+/// The channels whose timer has fired. A limited number at a time is checked with the other shards and then deleted.
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Expiries {
     /// Channels that this shard owns or has owned.
     waiting: VecDeque<ChannelId>,
     /// When each one was started.
-    in_progress: BoxedMap<ChannelId, Time>,
+    in_progress: LookupMap<ChannelId, Time>,
     timer: Option<Time>,
 }
 
@@ -35,57 +34,63 @@ impl Expiries {
         self.in_progress.len() < IN_PROGRESS_MAX.div_ceil(usize::from(bus.shards()))
     }
 
-    /// Handles the timer of a channel. Returns whether its expiry starts now, in which case [`Expiries::finish`] must follow.
-    pub(in crate::broker) fn on_channel_timer(&mut self, bus: &mut Bus, channel: ChannelId) -> bool {
+    /// Handles the timer of a channel. The channels whose timers are due together are checked together, in this iteration if there is room.
+    pub(in crate::broker) fn on_channel_timer(&mut self, bus: &mut Bus, channel: ChannelId) {
         if let Some(owner) = bus.router.owners.get_mut(&channel) {
             owner.timer = None;
         }
-        // The timer of a channel that has moved stays until the shard has visited it in the new epoch.
-        if !bus.membership().is_owner(channel) || !has_timed_out(bus, channel) {
-            return false;
-        }
-        let starts = self.waiting.is_empty() && self.has_room(bus);
-        if starts {
-            self.in_progress.insert(channel, bus.now);
-        } else {
-            self.waiting.push_back(channel);
-            self.schedule(bus);
-        }
-        starts
+        self.schedule(bus, if self.waiting.is_empty() { bus.now } else { next_iteration(bus.now) });
+        self.waiting.push_back(channel);
     }
 
-    /// Returns the waiting channels whose expiry starts now.
+    /// Returns the waiting channels whose expiry starts now. [`Expiries::finish`] must follow for each.
     pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus) -> Vec<ChannelId> {
         self.timer = None;
-        self.in_progress.retain(|_, started| bus.now < *started + PROGRESS_TIMEOUT);
+        self.in_progress.remove_if(|started| *started + PROGRESS_TIMEOUT <= bus.now);
         let mut started = Vec::new();
         for _ in 0..IN_PROGRESS_MAX {
             let has_room = self.has_room(bus);
             let Some(channel) = self.waiting.pop_front_if(|_| has_room) else { break };
+            // The timer of a channel that has moved stays until the shard has visited it in the new epoch.
             if bus.membership().is_owner(channel) && has_timed_out(bus, channel) {
-                self.in_progress.insert(channel, bus.now);
+                self.in_progress.entry(channel).insert_entry(bus.now);
                 started.push(channel);
             }
         }
         if self.waiting.is_empty() {
             self.waiting = VecDeque::new();
         }
-        self.schedule(bus);
+        self.continue_waiting(bus);
         started
     }
 
-    /// A channel has turned out to be in use, or its deletion has an outcome.
+    /// A channel has turned out to be in use.
     pub(in crate::broker) fn finish(&mut self, bus: &mut Bus, channel: ChannelId) {
         self.in_progress.remove(&channel);
-        self.schedule(bus);
+        self.continue_waiting(bus);
     }
 
-    fn schedule(&mut self, bus: &mut Bus) {
-        if !self.waiting.is_empty() {
-            let at = if self.has_room(bus) { next_iteration(bus.now) } else { bus.now + PROGRESS_TIMEOUT };
-            let at = earlier(self.timer, Some(at));
-            bus.set_timer(&mut self.timer, Timer::Expiries, at);
+    /// Handles `NodeCommand::ExpiriesEnded`.
+    pub(in crate::broker) fn on_ended(&mut self, bus: &mut Bus, channels: Vec<(ChannelId, Option<Time>)>) {
+        for (channel, next_check) in channels {
+            self.in_progress.remove(&channel);
+            if let Some(at) = next_check {
+                check_by(bus, channel, at);
+            }
         }
+        self.continue_waiting(bus);
+    }
+
+    fn continue_waiting(&mut self, bus: &mut Bus) {
+        if !self.waiting.is_empty() {
+            self.schedule(bus, next_iteration(bus.now));
+        }
+    }
+
+    /// Makes sure that the waiting channels are checked at `at` if there is room.
+    fn schedule(&mut self, bus: &mut Bus, at: Time) {
+        let at = earlier(self.timer, Some(if self.has_room(bus) { at } else { bus.now + PROGRESS_TIMEOUT }));
+        bus.set_timer(&mut self.timer, Timer::Expiries, at);
     }
 }
 
@@ -129,9 +134,9 @@ pub(in crate::broker) fn retry_time(now: Time) -> Time {
 }
 
 /// Makes sure that a channel is checked by this time.
-pub(in crate::broker) fn check_by(bus: &mut Bus, channel: ChannelId, at: Option<Time>) {
+fn check_by(bus: &mut Bus, channel: ChannelId, at: Time) {
     let armed = bus.router.owners.get(&channel).and_then(|owner| owner.timer);
-    set_timer(bus, channel, earlier(armed, at));
+    set_timer(bus, channel, earlier(armed, Some(at)));
 }
 
 /// Drops the owner's state of a channel, if this shard has it.

@@ -13,11 +13,12 @@
 //! cluster a few messages, so if each shard ran its own rounds, the cost would grow with the square of the number of shards.
 
 use std::collections::VecDeque;
+use std::collections::hash_map::Entry;
 use std::time::Duration;
 
 use super::fence_requests::{KnownUse, merge};
-use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, FIRST_SHARD, NodeSession};
+use crate::base::lookup_map::LookupMap;
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::control::{ControlRequests, Proposer};
 use crate::broker::bus::fences::{Cause, Fenced};
@@ -56,7 +57,7 @@ struct Round {
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Fencing {
-    attempts: BoxedMap<ChannelId, (Cause, Stage)>,
+    attempts: LookupMap<ChannelId, (Cause, Stage)>,
     waiting: VecDeque<ChannelId>,
     round: Option<Round>,
     /// The fences that are lifted with the next message.
@@ -83,10 +84,8 @@ impl Fencing {
     /// Returns false if this node is checking or deleting the channel already. Otherwise [`Deferred::Fenced`] follows, and
     /// [`Fencing::lift`] or [`Fencing::delete`] must follow that.
     pub(in crate::broker) fn add(&mut self, channel: ChannelId, cause: Cause) -> bool {
-        if self.attempts.contains_key(&channel) {
-            return false;
-        }
-        self.attempts.insert(channel, (cause, Stage::Checking));
+        let Entry::Vacant(place) = self.attempts.entry(channel) else { return false };
+        place.insert((cause, Stage::Checking));
         self.waiting.push_back(channel);
         true
     }
@@ -154,7 +153,7 @@ impl Fencing {
     /// is being deleted, so the fences are sent again. They precede this node's messages for the new epoch's barrier, and therefore arrive
     /// before the new node serves.
     pub(in crate::broker) fn on_epoch_ended(&mut self, bus: &mut Bus) {
-        let fenced = self.attempts.iter().filter(|(_, (_, stage))| *stage != Stage::Checking);
+        let fenced = self.attempts.sorted().into_iter().filter(|(_, (_, stage))| *stage != Stage::Checking);
         let fenced: Vec<_> = fenced.map(|(channel, _)| *channel).collect();
         for channels in fenced.chunks(bus.list_max()) {
             let ticket = bus.next_ticket().0;

@@ -27,7 +27,7 @@ use crate::peer_message::{Activity, LinkMessage, Page, PeerId, Ticket};
 #[derive(Clone, Copy, Debug)]
 pub(in crate::broker) enum Purpose {
     Describe(Tag),
-    /// A channel's idle timeout seemed to have passed at this time.
+    /// The channels' idle timeouts seemed to have passed at this time.
     Expire(Time),
     /// This inspection looks for channels that are empty and unused.
     Inspect(Ticket),
@@ -219,9 +219,8 @@ impl Statistics {
             Purpose::Inspect(_) => report(bus, purpose, Description { channels, counts, ..Description::default() }),
             Purpose::Peer { peer, ticket } => bus.send_to(peer, LinkMessage::Activities { ticket, activities: counts }),
             Purpose::Expire(asked) => {
-                for (channel, count) in channels.into_iter().zip(counts) {
-                    bus.defer(Deferred::Expire { channel, asked, active: count.active });
-                }
+                let last_uses = counts.into_iter().map(|count| count.active);
+                bus.defer(Deferred::Expire(asked, channels.into_iter().zip(last_uses).collect()));
             }
         }
     }

@@ -87,6 +87,27 @@ fn refuse_until_converted(bus: &mut Bus, tag: Tag, channel: ChannelId) -> bool {
     is_due
 }
 
+/// Interprets a store's response to a batch. A primary refuses one with a special cursor.
+#[inline]
+pub(super) fn end_or_error(
+    bus: &Bus,
+    channel: ChannelId,
+    result: Result<Cursor, StorageError>,
+) -> Result<Cursor, PublishError> {
+    Err(match result {
+        Ok(end) if end.offset != REFUSED_OFFSET => return Ok(end),
+        Ok(end) if end == outcome_unknown() => StorageError::Refused(Refusal::OutcomeUnknown).into(),
+        Ok(_) if bus.catalogue.feeds().is_feed(channel) => PublishError::Feed,
+        Ok(_) => PublishError::Closed,
+        Err(StorageError::Refused(Refusal::TooLarge))
+            if let Some(limits) = bus.catalogue.channel(channel).and_then(|queue| queue.history) =>
+        {
+            PublishError::TooLargeForQueue(SizeLimit::new(limits.bytes))
+        }
+        Err(error) => error.into(),
+    })
+}
+
 /// What a receipt waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
@@ -526,28 +547,22 @@ impl Publishes {
     ) -> Option<Sent> {
         let NumberedBatch { channel, number, ref batch } = *stored;
         let key = self.by_batch.remove(&number).unwrap_or(Key::of(batch.from));
-        let error = match result {
-            Ok(end) if end.offset != REFUSED_OFFSET => {
+        let error = match end_or_error(bus, channel, result) {
+            Ok(end) => {
                 if bus.router.exports.is_some() {
                     exports::on_stored(bus, channel, batch);
                 }
                 return self.take(key, Some(end));
             }
-            Ok(_) | Err(StorageError::Refused(_)) if BatchKeys::split(&batch.frames).0.are_per_message() => {
-                let adapter = self.pending.remove(&key)?.adapter;
-                bus.notify(Tag { adapter, key }, Notification::BatchRefused);
-                return None;
-            }
-            Ok(end) if end == outcome_unknown() => StorageError::Refused(Refusal::OutcomeUnknown).into(),
-            Ok(_) if bus.catalogue.feeds().is_feed(channel) => PublishError::Feed,
-            Ok(_) => PublishError::Closed,
-            Err(StorageError::Refused(Refusal::TooLarge))
-                if let Some(limits) = bus.catalogue.channel(channel).and_then(|queue| queue.history) =>
-            {
-                PublishError::TooLargeForQueue(SizeLimit::new(limits.bytes))
-            }
-            Err(error) => error.into(),
+            Err(error) => error,
         };
+        if matches!(result, Ok(_) | Err(StorageError::Refused(_)))
+            && BatchKeys::split(&batch.frames).0.are_per_message()
+        {
+            let adapter = self.pending.remove(&key)?.adapter;
+            bus.notify(Tag { adapter, key }, Notification::BatchRefused);
+            return None;
+        }
         // A publisher without a receipt gets one error per message.
         match self.pending.remove(&key) {
             Some(Pending { adapter, .. }) => refuse(bus, Tag { adapter, key }, error),

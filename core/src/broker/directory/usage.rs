@@ -94,10 +94,11 @@ pub(in crate::broker) fn record_publish(bus: &mut Bus, channel: ChannelId, recei
 /// At the directory: a channel was used at this time.
 pub(in crate::broker) fn on_use(bus: &mut Bus, channel: ChannelId, at: Time) {
     let Some(entry) = bus.catalogue.get(channel) else { return };
-    let slot = bus.router.slot_for(bus.catalogue, channel, entry);
-    let Some(table_entry) = bus.router.table.at(slot) else { return };
-    let previous = table_entry.active;
-    table_entry.active = previous.max(at);
+    // The table keeps only the last use of an idle history.
+    if entry.channel.history.is_none() {
+        bus.router.slot_for(bus.catalogue, channel, entry);
+    }
+    let previous = bus.router.table.record_use(channel, entry.since, at);
     if let Some(lifetime) = lifetime(&entry.channel) {
         counts::report_use(bus, channel, |bus| time_left(bus, previous, lifetime) / REPORT_DIVISOR);
     }
@@ -176,6 +177,10 @@ pub(in crate::broker) fn last_use(bus: &Bus, channel: ChannelId) -> Option<Time>
     // A node with subscribers reports no uses, because it expects to be asked. Its departure therefore counts as one.
     let has_lost_subscribers = || bus.router.table.get(channel).is_some_and(|entry| has_departure(bus, entry));
     if has_waiters(bus, channel) && (is_kept_by_readers(bus, channel) || has_lost_subscribers()) {
+        return Some(bus.now);
+    }
+    // A part of a multicast has no entry in the table.
+    if bus.router.outgoing.awaits_primary(channel) || bus.common.uncounted.contains(channel) {
         return Some(bus.now);
     }
     // Their regular reports are not enough, because the channel's timer can fire first after a pause of the process.

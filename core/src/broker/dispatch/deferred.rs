@@ -25,7 +25,8 @@ impl Broker {
                 self.clients.readers.unfollow_if_idle(bus, channel);
                 bus.remove_if_idle(channel);
             }
-            Deferred::Expire { channel, asked, active } => self.expire(cx, channel, asked, active),
+            Deferred::Proposals => self.requests.control.send(bus),
+            Deferred::Expire(asked, channels) => self.expire(cx, asked, channels),
             Deferred::Fenced(results) => self.on_fenced(cx, results),
             Deferred::Inspected(id, description) => {
                 self.with_unused(cx, |unused, bus, parts| unused.on_described(bus, parts, id, &description));

@@ -9,8 +9,8 @@ use crate::context::Cx;
 use crate::model::catalogue::Outcome;
 use crate::model::definition::DefinitionError;
 use crate::model::name::ChannelName;
+use crate::peer_message::Ticket;
 use crate::peer_message::relay::{Recipients, RelayRequest, RelayResponse, Responses};
-use crate::peer_message::{NodeCommand, Ticket};
 
 impl Broker {
     /// On shard 0: passes an event to the definitions, and continues to apply them.
@@ -32,7 +32,7 @@ impl Broker {
             (Some((tag, _)), Err(error)) => bus.notify(tag, Notification::NotDefined(error)),
             (None, _) => {
                 let outcome = result.map_or(Outcome::Unknown, |(outcome, _)| outcome);
-                bus.send_to_shard(bus.shard(), NodeCommand::Settled(ticket, outcome));
+                self.requests.control.settle(bus, bus.shard(), ticket, outcome);
             }
         }
     }

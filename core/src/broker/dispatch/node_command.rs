@@ -3,33 +3,20 @@
 use crate::base::id::ShardId;
 use crate::broker::Broker;
 use crate::broker::access::quotas;
-use crate::broker::bus::control::{Proposal, Proposer};
+use crate::broker::bus::control::Proposal;
 use crate::broker::bus::entrance::Arrival;
-use crate::broker::bus::interface::{BrokerEvent, ControlRequest, Key, Notification};
-use crate::broker::bus::reservations::Resource;
-use crate::broker::channels::expiry;
+use crate::broker::bus::interface::{BrokerEvent, ControlRequest, Key};
 use crate::broker::clients::subscriptions::{CountRequest, Subscriptions};
 use crate::broker::cluster::barrier::Position;
 use crate::broker::directory::{interest, wake_ups};
 use crate::context::Cx;
-use crate::model::catalogue::Outcome;
-use crate::peer_message::relay::RelayResponse;
 use crate::peer_message::{CrowdWork, NodeCommand, Ticket};
-use crate::redis::Content;
 use crate::telemetry::metrics::Metrics;
 
 impl Broker {
     /// A shard or the host has reported metrics.
     pub(crate) fn on_measured(&mut self, cx: &mut Cx, ticket: Ticket, metrics: &Metrics) {
         self.requests.control.on_measured(&mut self.shared.bus(cx), ticket, metrics);
-    }
-
-    /// A creation has its outcome, so the proposals that have waited for it continue.
-    fn end_reservation(&mut self, cx: &mut Cx, resource: Resource, outcome: Outcome) {
-        self.requests.control.release(&mut self.shared.bus(cx), resource, outcome);
-        while let Some(proposal) = self.requests.control.next_decided(&self.shared.bus(cx), resource) {
-            self.submit(cx, proposal);
-        }
     }
 
     /// On shard 0: applies a limited number of *releases*, the batched commands that stop counting departed clients towards the limits.
@@ -62,8 +49,10 @@ impl Broker {
         }
         let bus = &mut self.shared.bus(cx);
         match node_command {
-            NodeCommand::Propose(ticket, command, address) => {
-                self.submit(cx, Proposal { from, ticket, command, address })
+            NodeCommand::Propose(proposals) => {
+                for (ticket, command, address) in proposals {
+                    self.submit(cx, Proposal { from, ticket, command, address });
+                }
             }
             NodeCommand::Apply(number, change) => {
                 self.change_members(cx, &change);
@@ -79,43 +68,9 @@ impl Broker {
                 self.acknowledge(cx, number);
             }
             NodeCommand::Applied(number) => bus.request_control(ControlRequest::Applied(from, number)),
-            NodeCommand::Settled(ticket, outcome) => match (self.requests.control.take_proposer(ticket), outcome) {
-                (Some(Proposer::Adapter(tag)), _) => bus.notify(tag, Notification::Changed(outcome)),
-                (Some(Proposer::Shared(name)), _) => {
-                    self.requests.control.on_shared_settled(bus, &name, outcome);
-                    self.end_reservation(cx, Resource::Channel, outcome);
-                }
-                (Some(Proposer::Reserving(resource, shard, ticket)), _) => {
-                    bus.send_to_shard(shard, NodeCommand::Settled(ticket, outcome));
-                    self.end_reservation(cx, resource, outcome);
-                }
-                (Some(Proposer::FirstUse(name, from)), _) => {
-                    self.requests.openings.on_settled(bus, &name, from, outcome);
-                    self.requests.openings.advance(bus, &mut self.requests.control, &self.settings.namespaces);
-                }
-                (Some(Proposer::EntryUpdate), _) => self.changes.entry_updates.on_settled(bus, outcome),
-                (Some(Proposer::Conversion), _) => self.changes.conversions.on_settled(bus, outcome),
-                (Some(Proposer::Relay(id)), _) => {
-                    let response = match outcome {
-                        Outcome::Deleted => RelayResponse::Done,
-                        Outcome::Absent => RelayResponse::Absent,
-                        _ => RelayResponse::Refused,
-                    };
-                    bus.send_to_engine(Content::Respond(id, response));
-                }
-                (Some(Proposer::Definition(name)), _) => {
-                    self.with_definitions(cx, |definitions, bus| definitions.on_settled(bus, name, outcome))
-                }
-                (Some(Proposer::Storage), _) => self.store.partition_mut().on_settled(bus, outcome == Outcome::Noted),
-                (Some(Proposer::Expiry(channel)), _) => self.on_expiry_settled(cx, channel, outcome),
-                (None, _) | (Some(Proposer::Webhook(..)), Outcome::Hooked) => {}
-                (Some(Proposer::Webhook(channel, id)), _) => self.webhooks.retry(bus, channel, id),
-            },
-            NodeCommand::Expire(channel) => self.on_expire(cx, from, channel),
-            NodeCommand::ExpiryEnded(channel, next_check) => {
-                self.requests.expiries.finish(bus, channel);
-                expiry::check_by(bus, channel, next_check);
-            }
+            NodeCommand::Settled(outcomes) => self.on_settled(cx, outcomes),
+            NodeCommand::Expire(channels) => self.on_expire(cx, from, channels),
+            NodeCommand::ExpiriesEnded(channels) => self.requests.expiries.on_ended(bus, channels),
             NodeCommand::Count { client, channel, from, pull, is_subscriber, epoch } => {
                 self.clients
                     .subscriptions
@@ -141,6 +96,8 @@ impl Broker {
                 let sent = self.requests.publishes.on_key_command(bus, from, command);
                 self.send_receipts(cx, sent);
             }
+            NodeCommand::Multicast(parts) => self.on_multicast(cx, from, *parts),
+            NodeCommand::MulticastResults(key, results) => self.requests.multicasts.on_results(bus, Key(key), results),
             NodeCommand::Uncount(address) => self.clients.subscriptions.uncount(address),
             NodeCommand::Releases(commands) => {
                 self.clients.releases.push(from, commands);
@@ -203,9 +160,5 @@ impl Broker {
             NodeCommand::Measure(ticket) => bus.request_control(ControlRequest::Measure { from, ticket }),
             NodeCommand::Measured(ticket, metrics) => self.requests.control.on_measured(bus, ticket, &metrics),
         }
-    }
-
-    pub(super) fn submit(&mut self, cx: &mut Cx, proposal: Proposal) {
-        self.with_unused(cx, |unused, bus, parts| unused.submit(bus, parts, proposal));
     }
 }

@@ -32,6 +32,7 @@ impl Broker {
             StoreEvent::Stored(stored, result) if Key::of(stored.batch.from) == FEED_WRITER => {
                 self.session.feeds.on_stored(bus, &mut self.store, stored.number, result.map(drop))
             }
+            StoreEvent::Stored(stored, result) if self.requests.multicasts.on_stored(bus, &stored, result) => {}
             StoreEvent::Stored(stored, result) => {
                 let sent = self.requests.publishes.on_stored(bus, &stored, result);
                 self.send_receipts(cx, sent);

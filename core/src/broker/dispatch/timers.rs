@@ -21,24 +21,11 @@ impl Broker {
         let Some(timer) = self.shared.common.next_timer(at) else { return };
         let bus = &mut self.shared.bus(cx);
         match timer {
-            Timer::Channel(channel) => {
-                if self.requests.expiries.on_channel_timer(bus, channel) {
-                    self.requests.statistics.query(
-                        bus,
-                        &mut self.clients.readers,
-                        Purpose::Expire(bus.now),
-                        vec![channel],
-                    );
-                }
-            }
+            Timer::Channel(channel) => self.requests.expiries.on_channel_timer(bus, channel),
             Timer::Expiries => {
-                for channel in self.requests.expiries.on_timer(bus) {
-                    self.requests.statistics.query(
-                        bus,
-                        &mut self.clients.readers,
-                        Purpose::Expire(bus.now),
-                        vec![channel],
-                    );
+                for channels in self.requests.expiries.on_timer(bus).chunks(bus.list_max()) {
+                    let purpose = Purpose::Expire(bus.now);
+                    self.requests.statistics.query(bus, &mut self.clients.readers, purpose, channels.to_vec());
                 }
             }
             Timer::Fencing => {

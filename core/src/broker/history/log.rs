@@ -234,15 +234,27 @@ impl HistoryLog {
         time: u64,
     ) -> Option<&LoggedBatch> {
         let (keys, frames) = BatchKeys::split(frames);
-        let count = frame::count(frames) as u64;
+        // The frames are often a small slice of a large buffer.
+        self.append_copy(origin, from, (keys, Bytes::copy_from_slice(frames)), born, time)
+    }
+
+    /// Like [`HistoryLog::append_batch`], for messages whose allocation has nothing else. Other logs may share it, and each counts all of it.
+    #[inline]
+    pub(crate) fn append_copy(
+        &mut self,
+        origin: &Origin,
+        from: ClientId,
+        (keys, frames): (BatchKeys, Bytes),
+        born: Time,
+        time: u64,
+    ) -> Option<&LoggedBatch> {
+        let count = frame::count(&frames) as u64;
         if count == 0 {
             return None;
         }
 
         let first = self.last + 1;
         self.last += count;
-        // Copy the frames, which are often a small slice of a large buffer.
-        let frames = Bytes::copy_from_slice(frames);
         let batch =
             LoggedBatch { first, last: self.last, from, time, born, allocated: BATCH_OVERHEAD + frames.len(), frames };
         self.push(batch);

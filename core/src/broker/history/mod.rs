@@ -205,14 +205,13 @@ impl Histories {
         changed
     }
 
-    /// Inserts a complete log, replacing any existing one.
-    pub(crate) fn insert(&mut self, channel: ChannelId, log: HistoryLog) {
+    /// Inserts a complete log, and returns the one that it replaces.
+    pub(crate) fn insert(&mut self, channel: ChannelId, log: HistoryLog) -> Option<HistoryLog> {
         let footprint = log.footprint();
         self.idle_primaries += usize::from(log.idle_in == self.generation);
-        if let Some(replaced) = self.logs.insert(channel, log) {
-            self.on_removed(channel, &replaced);
-        }
+        let replaced = self.logs.insert(channel, log).inspect(|replaced| self.on_removed(channel, replaced));
         self.usage.update(channel, Footprint::default(), footprint);
+        replaced
     }
 
     /// Removes a channel's log.

@@ -78,15 +78,17 @@ impl Outgoing {
         self.last
     }
 
-    /// Adds a batch and returns its sequence number, which increases across the shard.
-    pub(crate) fn add(&mut self, channel: ChannelId, batch: Batch) -> u64 {
+    /// Adds a batch and returns its sequence number, which increases across the shard. Also returns the number up to which all batches of its
+    /// channel are confirmed.
+    pub(crate) fn add(&mut self, channel: ChannelId, batch: Batch) -> (u64, u64) {
         let (number, backlog) = self.charge(channel, &batch);
         if backlog.batches.is_empty() {
             // With many channels, most backlogs never get a second batch.
             backlog.batches.reserve_exact(1);
         }
+        let first = backlog.batches.front().map_or(number, |(first, _)| *first);
         backlog.batches.push_back((number, Some(batch)));
-        number
+        (number, first - 1)
     }
 
     /// Numbers a batch and counts it towards its channel's limit, until [`Outgoing::release`].
@@ -155,6 +157,17 @@ impl Outgoing {
             .collect()
     }
 
+    /// Returns whether a primary has yet to confirm a batch of the channel.
+    pub(crate) fn awaits_primary(&self, channel: ChannelId) -> bool {
+        self.backlogs.get(&channel).is_some_and(|backlog| !backlog.batches.is_empty())
+    }
+
+    /// Returns the number and the publisher of each unconfirmed batch of a channel.
+    pub(crate) fn unconfirmed(&self, channel: ChannelId) -> Vec<(u64, ClientId)> {
+        let batches = self.backlogs.get(&channel).into_iter().flat_map(|backlog| &backlog.batches);
+        batches.filter_map(|(number, batch)| Some((*number, batch.as_ref()?.from))).collect()
+    }
+
     /// Returns whether a channel's publishers must be paused.
     pub(crate) fn is_full(&self, channel: ChannelId) -> bool {
         self.bytes > self.backlog_bytes_max
@@ -209,11 +222,9 @@ impl Outgoing {
         }
     }
 
-    /// Drops the batches of a deleted channel and returns their publishers. Call [`Outgoing::resumed`] afterwards.
-    pub(crate) fn remove(&mut self, channel: ChannelId) -> Vec<ClientId> {
-        let backlog = self.backlogs.remove(&channel).unwrap_or_default();
-        self.bytes -= backlog.bytes;
-        backlog.batches.into_iter().filter_map(|(_, batch)| Some(batch?.from)).collect()
+    /// Drops the batches of a deleted channel. Call [`Outgoing::resumed`] afterwards.
+    pub(crate) fn remove(&mut self, channel: ChannelId) {
+        self.bytes -= self.backlogs.remove(&channel).map_or(0, |backlog| backlog.bytes);
     }
 
     /// Drops all batches without resetting the numbering. Returns the connections to resume.
@@ -260,7 +271,7 @@ mod tests {
     fn unconfirmed_batches_are_retained_in_order() {
         let mut outgoing = Outgoing::new(1_000);
         let numbers: Vec<u64> =
-            [1, 2, 1, 1].map(|number| outgoing.add(channel(number), batch(number as u64, 1))).into();
+            [1, 2, 1, 1].map(|number| outgoing.add(channel(number), batch(number as u64, 1)).0).into();
         assert_eq!(numbers, [1, 2, 3, 4]);
         assert_eq!(outgoing.take(channel(1), 3).map(|batch| batch.from.serial), Some(1));
         assert!(outgoing.take(channel(1), 3).is_none(), "a duplicate confirmation is ignored");
@@ -268,7 +279,8 @@ mod tests {
         assert_eq!(outgoing.open(), [(channel(1), 1), (channel(1), 4), (channel(2), 2)]);
         assert!(outgoing.take(channel(1), 1).is_some() && outgoing.get(channel(1), 1).is_none());
         assert_eq!(outgoing.get(channel(1), 4).map(|(_, confirmed)| confirmed), Some(3));
-        assert_eq!(outgoing.remove(channel(1)).len(), 1);
+        assert_eq!(outgoing.unconfirmed(channel(1)), [(4, batch(1, 1).from)]);
+        outgoing.remove(channel(1));
         assert_eq!(outgoing.open(), [(channel(2), 2)]);
         assert_eq!(outgoing.bytes(), BATCH_OVERHEAD + 1);
     }
@@ -277,7 +289,7 @@ mod tests {
     fn stalled_channel_pauses_only_its_own_publishers() {
         let conn = |index| ConnId { index, generation: 0 };
         let mut outgoing = Outgoing::new(1_000);
-        let numbers = [500, 500, 100].map(|bytes| outgoing.add(channel(1), batch(1, bytes)));
+        let numbers = [500, 500, 100].map(|bytes| outgoing.add(channel(1), batch(1, bytes)).0);
         outgoing.add(channel(2), batch(2, 500));
         assert!(outgoing.is_full(channel(1)) && !outgoing.is_full(channel(2)));
         assert!(outgoing.pause(conn(1), channel(1)) && !outgoing.pause(conn(1), channel(1)));

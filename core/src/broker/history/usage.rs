@@ -36,21 +36,27 @@ pub(super) enum Victim {
     Messages(ChannelId),
 }
 
-/// Non-empty histories ordered by the base-2 logarithm of a size, so that most changes need no reordering.
+/// Non-empty histories, indexed by the base-2 logarithm of a size, so that most changes need no reordering.
 #[derive(Debug, Default)]
-struct BySize(BTreeSet<(u32, ChannelId)>);
+struct BySize(Vec<BTreeSet<ChannelId>>);
 
 impl BySize {
+    #[inline]
     fn resize(&mut self, channel: ChannelId, before: usize, after: usize) {
         let (before, after) = (before.checked_ilog2(), after.checked_ilog2());
         if before != after {
-            before.map(|class| self.0.remove(&(class, channel)));
-            after.map(|class| self.0.insert((class, channel)));
+            before.and_then(|class| self.class(class)).map(|channels| channels.remove(&channel));
+            after.and_then(|class| self.class(class)).map(|channels| channels.insert(channel));
         }
     }
 
+    fn class(&mut self, class: u32) -> Option<&mut BTreeSet<ChannelId>> {
+        self.0.resize_with(self.0.len().max(class as usize + 1), BTreeSet::new);
+        self.0.get_mut(class as usize)
+    }
+
     fn largest(&self) -> Option<ChannelId> {
-        self.0.last().map(|(_, channel)| *channel)
+        self.0.iter().rev().find_map(BTreeSet::last).copied()
     }
 }
 
@@ -137,7 +143,7 @@ mod tests {
     #[test]
     fn histories_with_nothing_to_evict_are_not_visited() {
         let mut usage = usage(&[(600, 0, 0), (2_000, 0, 0), (0, 0, 128), (0, 0, 128)]);
-        assert_eq!(usage.by_messages.0.len(), 2);
+        assert_eq!(usage.by_messages.0.iter().flatten().count(), 2);
         let large = Footprint { messages: 2_000, ..Footprint::default() };
         usage.pin(channel(1), large);
         assert_eq!(usage.victim(1_000), Some(Victim::Messages(channel(0))));

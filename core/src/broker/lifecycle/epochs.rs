@@ -47,7 +47,7 @@ impl Broker {
         let Requests {
             rechecks,
             // Handled below.
-            openings: _, publishes: _, statistics: _,
+            openings: _, publishes: _, multicasts: _, statistics: _,
             // They wait for a result or a timeout, and not for a particular node.
             control: _, relays: _, defines: _, deletes: _, expiries: _, unused: _, key_waiters: _,
         } = requests;

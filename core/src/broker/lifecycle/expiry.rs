@@ -16,23 +16,30 @@ const REPORT_AGE_MAX: Duration = Duration::from_secs(1);
 const AWAITED_PAUSE: Duration = Duration::from_secs(3);
 
 impl Broker {
-    /// A channel was last used at `active`, as far as the cluster knew at `asked`. If its timeout had not passed by then, it may have
-    /// been used since.
-    pub(in crate::broker) fn expire(&mut self, cx: &mut Cx, channel: ChannelId, asked: Time, active: Time) {
+    /// Each channel has its last use, as far as the cluster knew at `asked`. If its timeout had not passed by then, it may have been used
+    /// since.
+    pub(in crate::broker) fn expire(&mut self, cx: &mut Cx, asked: Time, channels: Vec<(ChannelId, Time)>) {
         let bus = &mut self.shared.bus(cx);
-        if !expiry::check(bus, channel, asked, active) {
-            return self.requests.expiries.finish(bus, channel);
-        }
-        match waiting_feeds(bus, channel, active).as_slice() {
-            _ if bus.catalogue.is(channel, |channel| channel.queue().is_some()) => {
-                self.store.query_must_not_expire(bus, channel)
+        let mut unused = Vec::new();
+        for (channel, active) in channels {
+            if !expiry::check(bus, channel, asked, active) {
+                self.requests.expiries.finish(bus, channel);
+                continue;
             }
-            [] => self.finish_expiry(cx, channel, cx.now, false),
-            feeds => self.store.query_awaited(bus, channel, feeds),
+            match waiting_feeds(bus, channel, active).as_slice() {
+                _ if bus.catalogue.is(channel, |channel| channel.queue().is_some()) => {
+                    self.store.query_must_not_expire(bus, channel)
+                }
+                [] => unused.push(channel),
+                feeds => self.store.query_awaited(bus, channel, feeds),
+            }
+        }
+        if !unused.is_empty() {
+            bus.send_to_shard(FIRST_SHARD, NodeCommand::Expire(unused));
         }
     }
 
-    /// `checked` is when the channel was found to be unused.
+    /// The store has said whether messages of a channel wait. `checked` is when the channel was found to be unused.
     pub(in crate::broker) fn finish_expiry(
         &mut self,
         cx: &mut Cx,
@@ -45,6 +52,6 @@ impl Broker {
             expiry::set_timer(bus, channel, Some(bus.now + AWAITED_PAUSE));
             return self.requests.expiries.finish(bus, channel);
         }
-        bus.send_to_shard(FIRST_SHARD, NodeCommand::Expire(channel));
+        bus.send_to_shard(FIRST_SHARD, NodeCommand::Expire(vec![channel]));
     }
 }

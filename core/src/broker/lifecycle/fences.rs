@@ -2,7 +2,9 @@
 //! for a fence.
 
 use crate::base::id::{ChannelId, ShardId};
+use crate::base::time::Time;
 use crate::broker::Broker;
+use crate::broker::bus::by_shard::ByShard;
 use crate::broker::bus::fences::{Cause, Fenced};
 use crate::broker::channels::{expiry, fence_requests};
 use crate::context::Cx;
@@ -11,15 +13,19 @@ use crate::peer_message::NodeCommand;
 
 impl Broker {
     /// Handles [`NodeCommand::Expire`].
-    pub(in crate::broker) fn on_expire(&mut self, cx: &mut Cx, owner: ShardId, channel: ChannelId) {
+    pub(in crate::broker) fn on_expire(&mut self, cx: &mut Cx, owner: ShardId, channels: Vec<ChannelId>) {
         let bus = &mut self.shared.bus(cx);
-        if !self.session.fencing.add(channel, Cause::Timeout(owner)) {
-            bus.send_to_shard(owner, NodeCommand::ExpiryEnded(channel, Some(expiry::retry_time(bus.now))));
+        let mut ended = ByShard::default();
+        for channel in channels {
+            if !self.session.fencing.add(channel, Cause::Timeout(owner)) {
+                ended.push(owner, (channel, Some(expiry::retry_time(bus.now))));
+            }
         }
-        self.session.fencing.advance(bus);
+        self.end_expiries(cx, ended);
     }
 
     pub(in crate::broker) fn on_fenced(&mut self, cx: &mut Cx, results: Vec<Fenced>) {
+        let mut ended = ByShard::default();
         for Fenced { channel, cause, asked, activity } in results {
             let bus = &mut self.shared.bus(cx);
             let owner = match cause {
@@ -37,26 +43,36 @@ impl Broker {
                 self.session.fencing.delete(bus, &mut self.requests.control, channel, false);
             } else {
                 self.session.fencing.lift(channel);
-                bus.send_to_shard(owner, NodeCommand::ExpiryEnded(channel, next_check));
+                ended.push(owner, (channel, next_check));
             }
         }
-        self.session.fencing.advance(&mut self.shared.bus(cx));
+        self.end_expiries(cx, ended);
     }
 
-    /// The proposal to delete a fenced channel has its outcome.
-    pub(in crate::broker) fn on_expiry_settled(&mut self, cx: &mut Cx, channel: ChannelId, outcome: Outcome) {
-        let bus = &mut self.shared.bus(cx);
-        match self.session.fencing.on_settled(bus, channel, outcome) {
-            Some((Cause::Timeout(owner), is_deleted)) => {
-                let next_check = if is_deleted { None } else { Some(expiry::retry_time(bus.now)) };
-                bus.send_to_shard(owner, NodeCommand::ExpiryEnded(channel, next_check));
+    /// The proposals to delete fenced channels have their outcomes.
+    pub(in crate::broker) fn on_expiries_settled(&mut self, cx: &mut Cx, outcomes: Vec<(ChannelId, Outcome)>) {
+        let mut ended = ByShard::default();
+        for (channel, outcome) in outcomes {
+            let bus = &mut self.shared.bus(cx);
+            match self.session.fencing.on_settled(bus, channel, outcome) {
+                Some((Cause::Timeout(owner), is_deleted)) => {
+                    let next_check = if is_deleted { None } else { Some(expiry::retry_time(bus.now)) };
+                    ended.push(owner, (channel, next_check));
+                }
+                Some((Cause::Inspection(id), is_deleted)) => {
+                    self.with_unused(cx, |unused, bus, parts| unused.on_settled(bus, parts, id, is_deleted))
+                }
+                None => {}
             }
-            Some((Cause::Inspection(id), is_deleted)) => {
-                self.with_unused(cx, |unused, bus, parts| unused.on_settled(bus, parts, id, is_deleted))
-            }
-            None => {}
         }
-        self.session.fencing.advance(&mut self.shared.bus(cx));
+        self.end_expiries(cx, ended);
+    }
+
+    /// Tells the owners of these channels when to check them again, if at all, and continues with the other channels.
+    fn end_expiries(&mut self, cx: &mut Cx, mut ended: ByShard<(ChannelId, Option<Time>)>) {
+        let bus = &mut self.shared.bus(cx);
+        ended.send(bus, |channels| NodeCommand::ExpiriesEnded(channels.into_vec()));
+        self.session.fencing.advance(bus);
     }
 
     /// These channels stay, and have no fence any more.

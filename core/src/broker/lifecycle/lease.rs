@@ -92,6 +92,8 @@ impl Broker {
         #[rustfmt::skip]
         let Requests {
             statistics, publishes,
+            // The adapters end their requests.
+            multicasts: _,
             // Each of their requests ends with a result or a timeout.
             control: _, relays: _, openings: _, defines: _, deletes: _, expiries: _, unused: _, key_waiters: _, rechecks: _,
         } = requests;

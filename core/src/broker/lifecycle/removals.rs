@@ -55,7 +55,7 @@ impl Broker {
         let Broker { shared, store, webhooks, settings, requests, clients, session, .. } = self;
         #[rustfmt::skip]
         let Requests {
-            control, openings, unused, publishes,
+            control, openings, unused, publishes, multicasts,
             // Handled below.
             statistics: _,
             // Their next step finds that the channel is gone, or they know no channels.
@@ -98,6 +98,7 @@ impl Broker {
         }
         publisher_reports.on_channel_removed(bus, channel);
         let expired = removed.name.as_ref().filter(|_| why != Removal::Deleted);
+        multicasts.on_channel_removed(bus, channel, refusal);
         // The feeds still need the log, which the store removes next.
         feeds.on_channel_removed(bus, store, channel, expired);
         store.on_channel_removed(bus, channel, &removed, why);

@@ -107,6 +107,12 @@ impl Router {
             let options = options.for_tasks(&batch);
             self.append_here(channel, batch, options);
         }
+        self.pause_for_backlog(conn, channel, out);
+    }
+
+    /// Pauses a publisher if too many of the channel's batches are unconfirmed.
+    #[inline]
+    pub(in crate::broker) fn pause_for_backlog(&mut self, conn: ConnId, channel: ChannelId, out: &mut Actions) {
         if self.outgoing.is_full(channel) && self.outgoing.pause(conn, channel) {
             self.metrics.increase(Counter::Paused, 1);
             out.emit(Effect::Pause { conn });
@@ -122,7 +128,7 @@ impl Router {
         source: Option<ConnId>,
         out: &mut Actions,
     ) -> u64 {
-        let number = self.outgoing.add(channel, batch);
+        let (number, _) = self.outgoing.add(channel, batch);
         if self.authority.is_open(self.membership.epoch()) {
             self.send_to_primary(channel, number, source, out);
         }

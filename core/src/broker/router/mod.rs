@@ -518,7 +518,8 @@ impl Router {
     ) {
         let own = (from.session == self.membership.node_session() && from.shard == self.membership.shard())
             .then_some(from.serial);
-        let Some(entry) = self.table.at(slot) else { return };
+        // A channel's only subscribers may be those of wildcards, or of other shards.
+        let Some(entry) = self.table.at(slot).filter(|entry| !entry.receivers.is_empty()) else { return };
         let stripped;
         let plain = if frame::is_annotated(frames) {
             stripped = strip(frames);

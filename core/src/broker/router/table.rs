@@ -305,7 +305,7 @@ pub(crate) struct SubscriptionTable {
     recent: Hint,
     /// The slot of each local subscriber, by serial number.
     by_client: DenseMap<u64, SlotIndex>,
-    /// The last use of each channel whose entry was [freed](SubscriptionTable::free_if_unused).
+    /// The last use of each channel that has no entry. See [`SubscriptionTable::free_if_unused`].
     last_uses: KeyedMap<ChannelId, Time>,
     /// The slots that may have a subscriber whom the channel's owner has admitted. Sealing an epoch visits only these.
     with_admitted: BTreeSet<SlotIndex>,
@@ -373,6 +373,20 @@ impl SubscriptionTable {
     /// Returns when a channel was last used, if this shard has a record of that.
     pub(crate) fn last_use(&self, id: ChannelId) -> Option<Time> {
         self.get(id).map(|entry| entry.active).or_else(|| self.last_uses.get(&id).copied())
+    }
+
+    /// Records a use of a channel that was created or changed at `since`, and returns the previous one.
+    pub(crate) fn record_use(&mut self, id: ChannelId, since: Time, at: Time) -> Time {
+        if let Some(entry) = self.find(id).and_then(|slot| self.at(slot)) {
+            let previous = entry.active;
+            entry.active = previous.max(at);
+            return previous;
+        }
+        let previous = self.last_uses.insert(id, at).map_or(since, |last_use| last_use.max(since));
+        if previous > at {
+            self.last_uses.insert(id, previous);
+        }
+        previous
     }
 
     /// Reduces the entry of a history that nobody uses to the time of its last use. Returns whether it did.

@@ -49,8 +49,7 @@ impl HistoryStore {
         self.redis.unfollow(bus, id, Ticket(u64::MAX));
         bus.router.outgoing.remove(id);
         // No confirmation will follow, and a paused connection may be in use for other channels.
-        let resumed = bus.router.outgoing.resumed(id);
-        bus.unthrottle(resumed);
+        bus.resume_publishers(id);
     }
 
     // The cluster.

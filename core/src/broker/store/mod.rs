@@ -178,15 +178,7 @@ fn refusal_by_feed(bus: &Bus, channel: ChannelId, from: ClientId) -> Option<Curs
 /// Reports the result of a batch that the store has retained, unless its channel or the node's session has ended since.
 fn finish_append(bus: &mut Bus, batch: NumberedBatch, result: Result<Cursor, StorageError>) {
     if bus.router.outgoing.release(&batch) {
-        let event = stored(bus, batch, result);
-        bus.report_store(event);
+        bus.resume_publishers(batch.channel);
+        bus.report_store(StoreEvent::Stored(batch, result));
     }
-}
-
-/// Returns the event for a finished batch, and resumes the publishers that were paused by its channel's backlog.
-#[inline]
-fn stored(bus: &mut Bus, batch: NumberedBatch, result: Result<Cursor, StorageError>) -> StoreEvent {
-    let resumed = bus.router.outgoing.resumed(batch.channel);
-    bus.unthrottle(resumed);
-    StoreEvent::Stored(batch, result)
 }

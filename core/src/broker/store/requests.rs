@@ -3,8 +3,11 @@
 //! A request about a history in memory is a message to its primary. Other requests wait in one queue, so a read runs after the batches
 //! that were published before it.
 
+use bytes::Bytes;
+
 use super::{HistoryStore, Kind, finish_append, open, refusal_by_feed};
 use crate::auth::account::Account;
+use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::history::Batch;
@@ -15,7 +18,7 @@ use crate::broker::router::table::ChannelEntry;
 use crate::model::catalogue::Catalogue;
 use crate::model::channel::Channel;
 use crate::peer_message::engine::OpenCaller;
-use crate::peer_message::{LinkMessage, PageRequest, Ticket, Unicast};
+use crate::peer_message::{LinkMessage, PageRequest, Put, Ticket, Unicast};
 
 /// Appends a batch that has no connection to pause, and returns its number. [`StoreEvent::Stored`] follows. The batches of clients
 /// take the same path from [`Router::store`](crate::broker::router::Router::store).
@@ -130,6 +133,25 @@ pub(in crate::broker) fn may_prefer_batches(catalogue: &Catalogue) -> bool {
 }
 
 impl HistoryStore {
+    /// At the primary of a history in memory: commits a batch and returns the cursor after it, unless it needs a `LinkMessage::Put`.
+    /// Consecutive calls with equal messages store them once, in `shared`.
+    #[inline]
+    pub(in crate::broker) fn commit(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        put: &Put,
+        shared: &mut Bytes,
+    ) -> Option<Cursor> {
+        let share = |messages: &[u8]| {
+            if shared != messages {
+                *shared = Bytes::copy_from_slice(messages);
+            }
+            shared.clone()
+        };
+        refusal_by_feed(bus, channel, put.from).is_none().then(|| self.memory.commit_alone(bus, channel, put, share))?
+    }
+
     /// Runs the requests that wait, if the shard may. Call it again when it has a lease and an open epoch.
     pub(in crate::broker) fn run_requests(&mut self, bus: &mut Bus) {
         while bus.router.may_decide(bus.now)

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use ::http::{Method, StatusCode};
 use smallvec::SmallVec;
 
+use super::gathered::{Gathered, Message};
 use super::order::GroupOrder;
 use super::{ID, new_tag};
 use crate::api::batch::{BatchEntry, BatchRequest, Receipt};
@@ -20,7 +21,7 @@ use crate::api::{RETRY_AFTER, check_reply, is_guarded};
 use crate::auth::backend_response::BackendResponses;
 use crate::auth::grant::{Denied, Grant, Intent};
 use crate::base::cursor::Cursor;
-use crate::base::id::ConnId;
+use crate::base::id::{ChannelId, ConnId};
 use crate::base::lookup_map::{HashKey, KeyedMap};
 use crate::broker::bus::interface::{Notification, Tag};
 use crate::broker::clients::publishes::Publisher;
@@ -50,7 +51,7 @@ enum State {
     Unsent,
     /// The publish waits for its receipt.
     Sent(Publisher),
-    /// It was sent in one append with an earlier pair.
+    /// It was sent in a multicast, or in one append with an earlier pair.
     Joined,
     Done(Result<Receipt, Problem>),
 }
@@ -73,6 +74,8 @@ pub(super) enum Awaited {
 /// What became of a pair that did not fail.
 enum Started {
     Sent(Publisher, Append),
+    /// It is a part of the step's multicast to this channel.
+    Gathered(ChannelId),
     Done(Receipt),
     /// The pair's channel does not exist yet.
     Absent(ChannelName),
@@ -102,10 +105,10 @@ pub(super) struct Batch {
     states: SmallVec<State, 1>,
     /// The indices of the pairs that have not been started.
     unstarted: Range<usize>,
-    /// The indices of the pairs that start before `unstarted`, because they have waited for their channel.
+    /// The indices of the pairs that start before `unstarted`, because they have waited for their channel. They are in order.
     resumed: VecDeque<usize>,
     /// The pairs that wait for each channel that is being created, or the failure to create it.
-    absent: KeyedMap<ChannelName, Result<Vec<usize>, Problem>>,
+    absent: KeyedMap<ChannelName, Result<SmallVec<usize, 1>, Box<Problem>>>,
     /// `None` unless there are several pairs, and a group.
     order: Option<Box<GroupOrder>>,
     /// The number of pairs without a result.
@@ -172,6 +175,10 @@ impl Batch {
         self.backend_responses = Some(responses);
     }
 
+    pub(super) fn backend_responses(&self) -> Option<Arc<BackendResponses>> {
+        self.backend_responses.clone()
+    }
+
     /// The channels on which the backend decides whether the user may publish.
     pub(super) fn channels_for_backend(&self, io: &mut Io) -> Vec<ChannelName> {
         let principal = &self.client.principal;
@@ -190,7 +197,7 @@ impl Batch {
     }
 
     /// Starts the next pair. Returns the work that this took, in bytes copied, and what the pair now waits for.
-    pub(super) fn start_next(&mut self, io: &mut Io) -> Option<(usize, Option<Awaited>)> {
+    pub(super) fn start_next(&mut self, io: &mut Io, gathered: &mut Gathered) -> Option<(usize, Option<Awaited>)> {
         let released = self.order.as_mut().and_then(|order| order.next_released(|pair| self.request.group(pair)));
         let index = released.or_else(|| self.resumed.pop_front()).or_else(|| self.unstarted.next())?;
         let (channel, entry) = self.request.pair(index)?;
@@ -202,13 +209,9 @@ impl Batch {
             }
             failure = order.failure(index, entry.group.as_ref());
         }
-        io.broker.use_responses(self.backend_responses.clone());
-        let started = failure.map_or(target, Err).and_then(|target| self.start(io, index, target));
-        io.broker.use_responses(None);
-        let result = match started {
+        let result = match failure.map_or(target, Err).and_then(|target| self.start(io, index, target, gathered)) {
             Ok(Started::Sent(publisher, append)) => {
-                let receivers = io.broker.entry(publisher.grant.channel()).map_or(0, |entry| entry.receivers.len());
-                work += DELIVERY_WORK * receivers;
+                work += delivery_work(io, publisher.grant.channel());
                 for follower in &append.followers {
                     work += self.request.pair(*follower)?.1.payload.len();
                     *self.states.get_mut(*follower)? = State::Joined;
@@ -216,6 +219,10 @@ impl Batch {
                 let tag = publisher.tag;
                 *self.states.get_mut(index)? = State::Sent(publisher);
                 return Some((work, Some(Awaited::Receipt(tag, append))));
+            }
+            Ok(Started::Gathered(channel)) => {
+                *self.states.get_mut(index)? = State::Joined;
+                return Some((work + delivery_work(io, channel), None));
             }
             // The queue was deleted while this pair waited for an earlier one.
             Ok(Started::Absent(_)) if released.is_some() => Err(Problem::no_channel()),
@@ -232,7 +239,7 @@ impl Batch {
         match self.absent.get_mut(&name) {
             Some(Ok(waiting)) => waiting.push(index),
             Some(Err(problem)) => {
-                let problem = problem.clone();
+                let problem = Problem::clone(problem);
                 self.settle(io, index, Err(problem));
             }
             None => {
@@ -241,7 +248,7 @@ impl Batch {
                 let size = self.request.pair(index).map_or(0, |(_, entry)| entry.payload.len());
                 let opener = io.broker.opener_for_publish(&io.cx, (&name, principal), *from, size);
                 io.broker.open(&mut io.cx, tag, &name, opener);
-                self.absent.insert(name.clone(), Ok(vec![index]));
+                self.absent.insert(name.clone(), Ok([index].into()));
                 return Some(Awaited::Creation(tag, name));
             }
         }
@@ -249,7 +256,13 @@ impl Batch {
     }
 
     /// Checks a pair like a single POST, and publishes it.
-    fn start(&mut self, io: &mut Io, index: usize, target: ChannelRef) -> Result<Started, Problem> {
+    fn start(
+        &mut self,
+        io: &mut Io,
+        index: usize,
+        target: ChannelRef,
+        gathered: &mut Gathered,
+    ) -> Result<Started, Problem> {
         let (_, entry) = self.request.pair(index).ok_or_else(Problem::no_channel)?;
         let (Client { conn, from, principal }, catalogue) = (&self.client, io.broker.catalogue());
         if !principal.has_api_token() && is_guarded(io.cx.config, catalogue, &Method::POST, &target, "/messages") {
@@ -281,6 +294,13 @@ impl Batch {
         check_wait(io.broker, &grant, wait)?;
         check_task_name(io.broker, &grant, meta.name.as_deref())?;
         let group = task_group(io, &grant, (entry.group.as_ref(), replaces), || principal.has_api_token())?;
+        if !self.is_single() && io.broker.accepts_multicast(&mut io.cx, grant.channel()) {
+            let entry_index = self.request.pairs.get(index).map_or(0, |pair| pair.entry);
+            let has_strict_keys = self.request.wants_strict_keys;
+            let message = Message { index: entry_index, entry, meta: meta.borrowed(), has_strict_keys };
+            gathered.add(io, index, (&grant, *from), message)?;
+            return Ok(Started::Gathered(grant.channel()));
+        }
         match FirstHop::for_channel(channel(io.broker, grant.channel())?) {
             FirstHop::Plain(To::Sender) => {
                 io.broker.record_use(&mut io.cx, grant.channel());
@@ -351,6 +371,12 @@ impl Batch {
         append.has_group && self.order.as_mut().is_some_and(|order| order.on_result(append.first))
     }
 
+    /// Handles the broker's result for a part of a multicast.
+    pub(super) fn on_part_result(&mut self, io: &mut Io, pair: usize, result: Result<(Cursor, u64), PublishError>) {
+        let receipt = result.map(|(cursor, clients)| Receipt { cursor: Some(cursor), clients, ..NOBODY });
+        self.settle(io, pair, receipt.map_err(Problem::from));
+    }
+
     fn split(&mut self, io: &mut Io, append: &Append) {
         let pairs: Vec<usize> = append.pairs().collect();
         for pair in &pairs {
@@ -365,15 +391,21 @@ impl Batch {
         }
     }
 
-    /// Puts the pairs that waited for a channel at the front of the queue. They fail there if it was not created.
+    /// Resumes the pairs that waited for a channel. They fail then if it was not created.
     pub(super) fn on_created(&mut self, io: &Io, name: ChannelName, result: Result<(), Problem>) {
         let Some(Ok(waiting)) = self.absent.remove(&name) else { return };
-        for index in waiting.into_iter().rev() {
-            self.resumed.push_front(index);
+        for index in waiting {
+            // Channels are mostly created in the order of their pairs.
+            match self.resumed.back() {
+                Some(last) if *last > index => {
+                    self.resumed.insert(self.resumed.partition_point(|other| *other < index), index)
+                }
+                _ => self.resumed.push_back(index),
+            }
         }
         let exists = || io.broker.catalogue().find(name.as_str()).map(|_| ()).ok_or_else(Problem::no_channel);
         if let Err(problem) = result.and_then(|()| exists()) {
-            self.absent.insert(name, Err(problem));
+            self.absent.insert(name, Err(Box::new(problem)));
         }
     }
 
@@ -438,6 +470,10 @@ impl Append {
     fn pairs(&self) -> impl Iterator<Item = usize> + Clone {
         std::iter::once(self.first).chain(self.followers.iter().copied())
     }
+}
+
+fn delivery_work(io: &Io, channel: ChannelId) -> usize {
+    DELIVERY_WORK * io.broker.entry(channel).map_or(0, |entry| entry.receivers.len())
 }
 
 /// Pairs by name and by id must keep their order, so a channel with a name is always addressed by that.

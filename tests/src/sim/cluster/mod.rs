@@ -54,6 +54,7 @@ pub mod histories;
 pub mod iteration;
 pub mod membership_change;
 pub mod model;
+pub mod multicasts;
 pub mod nemesis;
 pub mod net;
 mod phases;

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use proptest::collection::vec;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::app::{API_TOKEN, App, body};
+use super::app::{API_TOKEN, App, body, request_text};
 
 fn start(settings: &[&str]) -> App {
     let namespaces = json!({
@@ -236,28 +237,61 @@ fn an_oversized_body_counts_towards_the_limit_that_refused_it() {
     }
 }
 
+/// The limits that a batch can reach midway.
+#[derive(Clone, Copy, Debug)]
+struct Limits {
+    /// The channels of the namespace `few`.
+    channels: usize,
+    /// A user's messages in the namespace `log`.
+    messages: usize,
+}
+
+/// A message, with its channels and perhaps one of a few idempotency keys.
+type Entry = (Vec<String>, Option<u8>);
+
 /// Publishes the messages in one request or pair by pair. Returns each pair's result without the random log id, and each history.
-fn results_and_histories(messages: &[Vec<String>], limit: usize, is_batch: bool) -> (Vec<Value>, Vec<Value>) {
+fn results_and_histories(messages: &[Entry], limits: Limits, is_batch: bool) -> (Vec<Value>, Vec<Value>) {
+    let namespace = |name: &str, limit: &str, value: usize| {
+        let allow = json!({"channels": format!("{name}:*"), "may": ["receive", "send"]});
+        json!({"pattern": "pub-sub", "history": {"size": 1000}, "allow": allow, "maxMessageRate": -1, limit: value})
+    };
     let namespaces = json!({
-        "log": {"pattern": "pub-sub", "history": {"size": 1000}},
-        "few": {"pattern": "pub-sub", "history": {"size": 1000}, "maxChannels": limit},
+        "log": namespace("log", "maxMessageRate", limits.messages),
+        "few": namespace("few", "maxChannels", limits.channels),
     });
     let mut app = App::start(&namespaces, &[]);
-    let entries = messages.iter().enumerate().map(|(data, channels)| json!({"channels": channels, "data": data}));
-    let pairs = messages.iter().enumerate().flat_map(|(data, channels)| {
-        channels.iter().map(move |channel| json!([{"channels": [channel], "data": data}]))
-    });
+    // Pairs that wait for their channel count towards a rate after the others.
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        app.manage("PUT", &format!("/channels/log:{name}"), "{}");
+    }
+    let entry = |data: usize, channels: &[String], key: Option<u8>| json!({"channels": channels, "data": data, "key": key.map(|key| format!("key-{key}"))});
+    let numbered = || messages.iter().enumerate();
+    let entries = numbered().map(|(data, (channels, key))| entry(data, channels, *key));
+    let pairs = numbered()
+        .flat_map(|(data, (channels, key))| channels.chunks(1).map(move |channel| json!([entry(data, channel, *key)])));
     let requests: Vec<Value> = if is_batch { vec![entries.collect()] } else { pairs.collect() };
+    // One connection, so that one shard measures the rate.
+    let (conn, ada) = (app.node.open([127, 0, 0, 1].into(), false), app.jwt("ada", &json!({})));
     let mut results = Vec::new();
     for request in requests {
-        for result in publish(&mut app, API_TOKEN, "", &request)["data"].as_array().unwrap() {
+        app.node.forget_received();
+        let text = request_text("POST", "/messages", &ada, "", &json!({"messages": request}).to_string());
+        app.node.write(conn, text.as_bytes());
+        while app.node.response(conn).is_none() {
+            app.wait(Duration::from_micros(1));
+        }
+        for result in body(&app.node.response(conn).unwrap())["data"].as_array().unwrap() {
             let offset = result["cursor"].as_str().and_then(|cursor| cursor.rsplit('-').next());
             results.push(json!([result["channel"], result["status"], result["code"], offset]));
         }
     }
     let published = results.iter().filter(|result| result[1] == 200).filter_map(|result| result[0].as_str());
     let names: std::collections::BTreeSet<&str> = published.collect();
-    let histories = names.into_iter().map(|name| column(&history(&mut app, name), "data")).collect();
+    let stored = |name| {
+        let messages = history(&mut app, name);
+        json!([column(&messages, "data"), column(&messages, "user")])
+    };
+    let histories = names.into_iter().map(stored).collect();
     (results, histories)
 }
 
@@ -266,10 +300,12 @@ proptest! {
 
     #[test]
     fn a_batch_equals_its_pairs_in_sequence(
-        messages in proptest::collection::vec(proptest::collection::vec("(log|few|few|absent):[a-f]", 1..6), 1..5),
-        limit in 1usize..5,
+        messages in vec((vec("(log|log|few|few|absent):[a-f]", 1..6), proptest::option::of(0..3u8)), 1..5),
+        channels in 1usize..5,
+        rate in 1usize..10,
     ) {
-        prop_assert_eq!(results_and_histories(&messages, limit, true), results_and_histories(&messages, limit, false));
+        let limits = Limits { channels, messages: rate };
+        prop_assert_eq!(results_and_histories(&messages, limits, true), results_and_histories(&messages, limits, false));
     }
 }
 
@@ -277,7 +313,7 @@ proptest! {
 #[test]
 fn the_first_names_of_a_large_batch_get_the_last_places_of_a_namespace() {
     let names: Vec<String> = (100..700).rev().map(|number| format!("few:{number}")).collect();
-    let (results, _) = results_and_histories(&[names], 400, true);
+    let (results, _) = results_and_histories(&[(names, None)], Limits { channels: 400, messages: 1 }, true);
     let statuses: Vec<_> = results.iter().map(|result| result[1].as_u64().unwrap()).collect();
     assert_eq!(statuses, [[200; 400].as_slice(), &[503; 200]].concat());
 }

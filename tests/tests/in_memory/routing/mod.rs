@@ -3,6 +3,7 @@
 // Tests report failures by panicking.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
 
+mod batches;
 mod bridge;
 mod bridged;
 mod clients;

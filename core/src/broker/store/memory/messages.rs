@@ -9,7 +9,7 @@ use crate::broker::bus::interface::ShardAddr;
 use crate::broker::history::NumberedBatch;
 use crate::broker::history::event::{StoreEvent, WatchEvent};
 use crate::broker::history::page::StoredBatch;
-use crate::broker::store::{LinkMessageOutcome, refusal_by_feed, stored};
+use crate::broker::store::{LinkMessageOutcome, refusal_by_feed};
 use crate::peer_message::feeds::FeedMessage;
 use crate::peer_message::wildcards::WildcardMessage;
 use crate::peer_message::{LinkMessage, Live, PeerId, Ticket, Unicast, WebhookOffset};
@@ -49,9 +49,8 @@ impl Memory {
                 None => self.append(bus, channel, epoch, put),
             },
             LinkMessage::Committed { channel, number, end, .. } => {
-                // A batch that was sent again can be confirmed twice.
-                let batch = bus.router.outgoing.take(channel, number);
-                let event = batch.map(|batch| stored(bus, NumberedBatch { channel, number, batch }, Ok(end)));
+                let batch = bus.take_confirmed(channel, number);
+                let event = batch.map(|batch| StoreEvent::Stored(NumberedBatch { channel, number, batch }, Ok(end)));
                 return LinkMessageOutcome { event, full: None };
             }
             LinkMessage::Read { channel, epoch, request } => self.request_page(bus, channel, epoch, request),

@@ -141,10 +141,15 @@ impl Memory {
     }
 
     fn insert_log(&mut self, bus: &mut Bus, channel: ChannelId, mut log: HistoryLog) {
-        self.remove_log(bus, channel);
         log.keep_senders(bus.now);
-        limits::arm_log_expiry(bus, channel, &mut log, bus.retention(channel), Time::ZERO);
-        self.histories.insert(channel, log);
+        let needs_timer = log.oldest().is_some() || log.next_collection().is_some();
+        if let Some(mut replaced) = self.histories.insert(channel, log) {
+            bus.set_timer(&mut replaced.timer, Timer::Store(StoreTimer::Retention(channel)), None);
+            self.record_usage(bus);
+        }
+        if needs_timer {
+            self.arm_expiry(bus, channel, Time::ZERO);
+        }
     }
 
     fn remove_log(&mut self, bus: &mut Bus, channel: ChannelId) {

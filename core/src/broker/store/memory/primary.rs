@@ -1,6 +1,7 @@
 //! The publish path of an in-memory history. The *primary* shard appends a batch to its log and sends it to the *replica* on another node.
 //! Once the replica has it, the batch is *committed*: delivered to subscribers and confirmed to the publisher.
 
+use bytes::Bytes;
 use wrs_storage::protocol::Verdict;
 
 use super::Memory;
@@ -29,14 +30,41 @@ fn origin_of(put: &Put) -> Origin {
 }
 
 impl Memory {
-    /// Appends and commits a new batch without a replica in one step, unless it has to wait for a window. This looks the history
-    /// up once, and does not wake an idle primary. Returns `None` if nothing has changed.
-    fn commit_directly(&mut self, bus: &mut Bus, channel: ChannelId, put: &Put) -> Option<()> {
+    /// The fast path of a single node: appends and commits a new batch in one step, and returns the cursor after it. Returns `None`, and
+    /// appends nothing, if the batch needs [`Memory::append`].
+    ///
+    /// `copy` returns the messages for the log, in an allocation that has nothing else.
+    #[inline]
+    pub(in crate::broker::store) fn commit_alone(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        put: &Put,
+        mut copy: impl FnMut(&[u8]) -> Bytes,
+    ) -> Option<Cursor> {
+        // It loops because a history's first message must start the history and then try again.
+        while bus.members().live_sessions().nth(1).is_none() && !has_consumers(bus, channel) {
+            let end = self.commit_directly(bus, channel, put, &mut copy);
+            if end.is_some() || !self.start(bus, channel) {
+                return end;
+            }
+        }
+        None
+    }
+
+    /// Fails if the batch is not new, or has to wait for a window. This looks the history up once, and does not wake an idle primary.
+    fn commit_directly(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        put: &Put,
+        copy: impl FnOnce(&[u8]) -> Bytes,
+    ) -> Option<Cursor> {
         let limits = bus.retention(channel)?;
         let audience = Audience::of(bus, channel);
         let origin = origin_of(put);
         let (keys, messages) = BatchKeys::split(&put.frames);
-        let may_be_idle = self.histories.change_settled(channel, |log, primary| {
+        let (end, may_be_idle) = self.histories.change_settled(channel, |log, primary| {
             if log.closed_at().is_some()
                 || log.check(&origin, keys, bus.now) != Verdict::New
                 || !audience.has_room(bus, primary)
@@ -45,30 +73,24 @@ impl Memory {
             }
             let before = log.last;
             log.remove_displaced(limits, messages);
-            log.append_batch(&origin, put.from, &put.frames, bus.now, bus.millis())?;
+            log.append_copy(&origin, put.from, (keys, copy(messages)), bus.now, bus.millis())?;
             audience.send(bus, primary, log, before);
-            bus.send(LinkMessage::Committed { to: origin.addr, channel, number: origin.number, end: log.end() });
+            let end = log.end();
             trim_log(bus, channel, log, limits, log.last);
             arm_log_expiry(bus, channel, log, Some(limits), Time::ZERO);
-            Some(primary.is_some_and(|primary| primary.followers.is_empty()))
+            Some((end, primary.is_some_and(|primary| primary.followers.is_empty())))
         })?;
         self.evict(bus);
         if may_be_idle {
             self.free_if_idle(bus, channel);
         }
-        Some(())
+        Some(end)
     }
 
     /// Handles `LinkMessage::Put`.
     pub(in crate::broker::store) fn append(&mut self, bus: &mut Bus, channel: ChannelId, epoch: u64, put: Box<Put>) {
-        // The fast path for a single node. It loops because a history's first message must start the history and then try again.
-        while bus.members().live_sessions().nth(1).is_none() && !has_consumers(bus, channel) {
-            if self.commit_directly(bus, channel, &put).is_some() {
-                return;
-            }
-            if !self.start(bus, channel) {
-                break;
-            }
+        if let Some(end) = self.commit_alone(bus, channel, &put, Bytes::copy_from_slice) {
+            return bus.send(LinkMessage::Committed { to: origin_of(&put).addr, channel, number: put.number, end });
         }
         if let Some(queue) = self.request_queue(bus, channel) {
             return queue.push(LinkMessage::Put { channel, epoch, put });
