@@ -292,14 +292,17 @@ impl Primary {
     /// Returns the calls of a pipeline, each for at most `histories_max` histories.
     pub(in crate::redis) fn send(&mut self, now: Time, pipeline: Pipeline, histories_max: usize) -> Option<Vec<Call>> {
         let connections = self.connections.as_mut()?;
+        connections.called = now;
+        if pipeline.calls.is_empty() {
+            return None;
+        }
         let scripts = pipeline.calls.iter().filter_map(|(call, _)| call.script());
         let missing = scripts.filter(|script| connections.loaded.insert(script.hash()));
         let loads: Vec<_> = missing.map(|script| (script.load(), Sent::Preparation)).collect();
         let batches = pipeline.into_batches(histories_max, &self.unbatched);
         let (calls, sent): (Vec<_>, _) = loads.into_iter().chain(batches).unzip();
         connections.calls = sent;
-        connections.called = now;
-        (!calls.is_empty()).then_some(calls)
+        Some(calls)
     }
 
     /// Returns the replies to the requests in the pipeline.

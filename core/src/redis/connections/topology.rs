@@ -100,7 +100,7 @@ impl Topology {
 
     /// Whether all primaries are usable.
     pub(in crate::redis) fn is_connected(&self) -> bool {
-        self.owners().next().is_some() && self.owners().all(|primary| primary.unavailable_since().is_none())
+        self.owners().map(|primary| primary.unavailable_since().is_none()).reduce(|all, next| all && next) == Some(true)
     }
 
     /// Whether a primary is usable that does not have this slot.
@@ -169,7 +169,9 @@ impl Topology {
         }
         let primaries = self.primaries.iter_mut();
         primaries
-            .filter_map(|(address, primary)| Some((address.clone(), primary.tick(now, &mut self.last_attempt)?)))
+            .filter_map(|(address, primary)| {
+                primary.tick(now, &mut self.last_attempt).map(|why| (address.clone(), why))
+            })
             .collect()
     }
 
