@@ -133,6 +133,10 @@ faults! {
         RecordsNoUseOfPart, "a part of a multicast does not restart its channel's timeout";
         KeepsChannelOfPart, "a channel never expires after a multicast";
         MulticastsBehindFence, "a part of a multicast is confirmed while the expiry of its channel is proposed";
+    }
+
+    /// A fault that needs a delay between just two shards, with its description.
+    OF_DELAYED_PARTS {
         ExpiresUnderPart, "a channel expires while a part of a multicast is on its way to the directory";
     }
 

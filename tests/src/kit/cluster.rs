@@ -52,6 +52,8 @@ pub struct Cluster {
     events: VecDeque<(At, Event)>,
     /// Shards that do not run, and the events that wait for them.
     stopped: BTreeMap<At, Vec<Event>>,
+    /// Pairs of shards, and the messages that are on their way from the first to the second.
+    held: BTreeMap<(At, At), Vec<Event>>,
     /// The deadline of each running shard that has one.
     deadlines: BTreeSet<(Time, At)>,
     /// The other end of each link.
@@ -130,6 +132,7 @@ impl Cluster {
             now: Time::from_millis(1_000),
             events: VecDeque::new(),
             stopped: BTreeMap::new(),
+            held: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             links: BTreeMap::new(),
             received: BTreeMap::new(),
@@ -189,6 +192,19 @@ impl Cluster {
     pub fn resume(&mut self, at: At) {
         self.events.extend(self.stopped.remove(&at).into_iter().flatten().map(|event| (at, event)));
         self.handle(at, Input::Timeout);
+        self.settle();
+    }
+
+    /// Delays the messages from a shard to a sibling until [`Cluster::release`], so that those of other shards overtake them.
+    pub fn hold(&mut self, from: At, to: At) {
+        self.held.entry((from, to)).or_default();
+    }
+
+    /// Delivers all delayed messages.
+    pub fn release(&mut self) {
+        for ((_, to), events) in std::mem::take(&mut self.held) {
+            self.events.extend(events.into_iter().map(|event| (to, event)));
+        }
         self.settle();
     }
 
@@ -378,7 +394,11 @@ impl Cluster {
                 Effect::Forward { peer, message } => {
                     // Each renewal is acknowledged.
                     self.lease_messages += 2 * u64::from(matches!(observe(&message), Observed::Lease(_)));
-                    self.events.push_back(((at.0, peer.0.into()), Event::Peer(ShardId(at.1 as u16), message)));
+                    let (to, event) = ((at.0, peer.0.into()), Event::Peer(ShardId(at.1 as u16), message));
+                    match self.held.get_mut(&(at, to)) {
+                        Some(held) => held.push(event),
+                        None => self.events.push_back((to, event)),
+                    }
                 }
                 Effect::Dial { dial, address: to, over: Over::Link } => {
                     let node = (0..self.nodes.len()).find(|node| address(*node).host == to.host).unwrap();

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use wrs_core::config::{HostFacts, Options};
-use wrs_tests::kit::cluster::{At, Cluster};
+use wrs_tests::kit::cluster::{At, Cluster, Conn};
+use wrs_tests::mutation::{self, Mutation};
 
 const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const SHARDS: usize = 4;
@@ -19,18 +20,56 @@ fn start(nodes: usize) -> Cluster {
     Cluster::with_options(nodes, SHARDS, parsed.config, &options, 1)
 }
 
-/// Publishes to the channels of this many users. Returns the results, and the number of peer messages that this has taken.
-fn publish(cluster: &mut Cluster, at: At, users: usize, data: &str) -> (Vec<Value>, u64) {
+/// Starts a request to the channels of this many users.
+fn send(cluster: &mut Cluster, at: At, users: usize, data: &str) -> Conn {
     let channels: Vec<_> = (0..users).map(|user| format!("user:{user}")).collect();
     let body = json!({"messages": [{"channels": channels, "data": data}]}).to_string();
     let head = format!("POST /messages HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {API_TOKEN}");
-    let (conn, before) = (cluster.open(at), cluster.peer_messages());
+    let conn = cluster.open(at);
     cluster.write(conn, format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes());
+    conn
+}
+
+fn response(cluster: &mut Cluster, conn: Conn) -> Value {
     cluster.advance(Duration::from_millis(1));
-    let mut response: Value = serde_json::from_slice(&cluster.response(conn).unwrap().body).unwrap();
+    serde_json::from_slice(&cluster.response(conn).unwrap().body).unwrap()
+}
+
+/// Returns the results of such a request, and the number of peer messages that it has taken.
+fn publish(cluster: &mut Cluster, at: At, users: usize, data: &str) -> (Vec<Value>, u64) {
+    let before = cluster.peer_messages();
+    let conn = send(cluster, at, users, data);
+    let mut response = response(cluster, conn);
     assert_eq!(response["failed"], 0, "{}", response["message"]);
     assert!(!cluster.is_paused(conn));
     (std::mem::take(response["data"].as_array_mut().unwrap()), cluster.peer_messages() - before)
+}
+
+/// Delays the parts for one shard until the timeout of their channels has passed. Returns whether all have reached those channels.
+fn delayed_parts_keep_their_channels(nodes: usize) -> bool {
+    const USERS: usize = 100;
+    let cluster = &mut start(nodes);
+    publish(cluster, (0, 1), USERS, "1");
+    cluster.advance(Duration::from_millis(9_900));
+    cluster.hold((0, 1), (0, 2));
+    let conn = send(cluster, (0, 1), USERS, "2");
+    cluster.advance(Duration::from_millis(500));
+    cluster.release();
+    let response = response(cluster, conn);
+    let (later, _) = publish(cluster, (0, 1), USERS, "3");
+    response["failed"] == 0 && later.iter().all(|result| result["cursor"].as_str().unwrap().ends_with("-3"))
+}
+
+#[test]
+fn a_channel_does_not_expire_while_a_part_is_on_its_way() {
+    assert!([1, 3].into_iter().all(delayed_parts_keep_their_channels));
+}
+
+#[test]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
+fn the_mutant_that_expires_a_channel_under_a_part_is_noticed() {
+    mutation::switch_on(Some(Mutation::ExpiresUnderPart));
+    assert!(![1, 3].into_iter().any(delayed_parts_keep_their_channels));
 }
 
 #[test]
