@@ -123,6 +123,12 @@ export class StreamChannel {
         })
       ).data);
     } catch (error) {
+      // The limit on a message's size also applies to a whole request.
+      if (relayError(error).status === 413 && contents.length > 1) {
+        this.#nextIndex = index;
+        for (const content of contents) await this.append(content);
+        return;
+      }
       if (relayError(error).code !== 'closed') throw error;
       const tail = await this.#http.retry(() => this.#readTail(1), { stop: this.#stop });
       const last = fieldsOf(tail?.data[0]);

@@ -96,12 +96,15 @@ export class StreamOutbox {
     return content;
   }
 
-  /** Removes the content of the next message, and of the complete ones after it. Several are together no longer than one full message. */
-  takeBatch() {
+  /**
+   * Removes the content of the next message, and of complete ones after it. Several are together no longer than one full message.
+   * @param {number} limit The most messages.
+   */
+  takeBatch(limit) {
     const contents = [];
     let room = CHARACTERS_PER_MESSAGE - this.#nextLength;
     do contents.push(this.take());
-    while (this.hasBacklog && (room -= this.#nextLength) >= 0);
+    while (contents.length < limit && this.hasBacklog && (room -= this.#nextLength) >= 0);
     return contents;
   }
 

@@ -13,6 +13,8 @@ const PROGRESS_INTERVAL_SECONDS = 0.5;
 export const HEARTBEAT_SECONDS = 10;
 // A writer that has made no request for this long checks whether it was stopped.
 const CHECK_SECONDS = 1;
+// A larger request would use up many seconds of a low `maxMessageRate`, or replace a short history at once.
+const MESSAGES_PER_REQUEST = 10;
 
 /** The key under which a block's `out` has its sender, for `chatRoute`. It is registered, because an application can load both builds of this package. */
 export const SENDER = Symbol.for('wrs-client.stream-sender');
@@ -123,7 +125,7 @@ export class StreamSender {
 
   /** The option `interval` separates any two messages, so they cannot share a request. */
   #take() {
-    return this.#options.interval ? [this.#outbox.take()] : this.#outbox.takeBatch();
+    return this.#outbox.takeBatch(this.#options.interval ? 1 : MESSAGES_PER_REQUEST);
   }
 
   /** Ends early at `#wake`. @param {number} milliseconds */

@@ -140,7 +140,7 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
 
   test('text and events that alternate share requests, unless the stream has an interval', async () => {
     for (const [pairs, interval, requests] of [
-      [500, undefined, 8],
+      [500, undefined, 52],
       [5, 0.001, 6],
     ]) {
       const [channel, sizes] = [unique('stream'), []];
@@ -525,6 +525,24 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
       undefined,
     );
     await assert.rejects(sendOnly.stream(channel, assert.fail), { reason: 'unknown' });
+  });
+
+  test('messages that are too large together are sent one by one', async (t) => {
+    const folder = mkdtempSync(join(tmpdir(), 'wrs-'));
+    t.after(() => rmSync(folder, { recursive: true }));
+    const config = join(folder, 'wrs.toml');
+    writeFileSync(
+      config,
+      'max-message-size = "512B"\n[namespaces]\nsmall = { pattern = "pub-sub", durable = true, closable = true }',
+    );
+    const small = await startServer({ config });
+    t.after(() => small.stop());
+    const limited = new Relay(small.url, small.apiToken);
+    await limited.stream('small:1', (out) => alternate(out, 30));
+    assert.deepEqual(
+      (await limited.history('small:1')).map((event) => event.json().index),
+      Array.from({ length: 32 }, (_, index) => index),
+    );
   });
 
   test('a stream whose namespace is full still ends', async (t) => {

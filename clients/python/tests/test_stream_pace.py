@@ -36,7 +36,7 @@ def test_full_messages_are_sent_at_once_and_the_rest_waits(wrs, monkeypatch, met
 def test_a_write_that_fills_a_message_wakes_the_sender():
     outbox = StreamOutbox()
     assert [outbox.write("x" * 3000) for _ in range(4)] == [True, False, True, False]
-    outbox.take()
+    outbox.take_batch(1)
     assert [outbox.has_backlog, outbox.add_event("x"), outbox.write("x"), outbox.has_backlog] == [
         False,
         False,

@@ -122,7 +122,7 @@ def alternate(out, pairs):
         out.event(number)
 
 
-@pytest.mark.parametrize(("pairs", "interval", "requests"), [(500, None, 8), (5, 0.001, 6)])
+@pytest.mark.parametrize(("pairs", "interval", "requests"), [(500, None, 52), (5, 0.001, 6)])
 def test_text_and_events_that_alternate_share_requests(wrs, monkeypatch, pairs, interval, requests):
     channel, sizes, original = unique("stream"), [], Http._request
 
@@ -144,6 +144,18 @@ def test_text_and_events_that_alternate_share_requests(wrs, monkeypatch, pairs, 
     assert [message.json()["index"] for message in wrs.relay.history(channel)] == list(range(pairs + 2))
     assert len(sizes) == requests
     assert max(sizes) <= 8000
+
+
+def test_messages_that_are_too_large_together_are_sent_one_by_one(start_server):
+    namespace = 'small = { pattern = "pub-sub", durable = true, closable = true }'
+    with start_server(f'max-message-size = "512B"\n[namespaces]\n{namespace}') as server:
+
+        async def main():
+            async with AsyncRelay(server.url, server.api_token).stream("small:1") as out:
+                alternate(out, 30)
+
+        asyncio.run(main())
+        assert [message.json()["index"] for message in server.relay.history("small:1")] == list(range(32))
 
 
 def test_requests_keep_their_interval_and_an_idle_writer_sends_heartbeats(wrs, monkeypatch):
@@ -319,7 +331,10 @@ def test_events_keep_their_order_with_the_text_and_share_its_limits():
     outbox.write("c" * 8001)
     for value in (large, small, small, small):
         outbox.add_event(value)
-    contents = [(len(content.get("text", "")), content.get("events", [])) for content in iter(outbox.take, {})]
+    contents = [
+        (len(content.get("text", "")), content.get("events", []))
+        for [content] in iter(lambda: outbox.take_batch(1), [{}])
+    ]
     assert contents == [
         (2, [{"tool": "search"}, None]),
         (8000, []),

@@ -116,6 +116,12 @@ class StreamChannel:
         try:
             response = await publish_once(self._http, self._publisher, path, body, stop=self._stop)
         except RelayError as error:
+            # The limit on a message's size also applies to a whole request.
+            if error.status == 413 and len(contents) > 1:
+                self._next_index = index
+                for content in contents:
+                    await self.append(content)
+                return
             if error.code != "closed":
                 raise
             tail = await self._http.retry(lambda: self._read_tail(1))

@@ -105,17 +105,15 @@ class StreamOutbox:
             self._progress = progress
             return was_empty
 
-    def take(self) -> dict[str, Any]:
-        """Removes the content of the next message."""
-        with self._lock:
-            return self._take()
+    def take_batch(self, limit: int) -> list[dict[str, Any]]:
+        """Removes the content of the next message, and of complete ones after it, up to `limit` in all.
 
-    def take_batch(self) -> list[dict[str, Any]]:
-        """Like `take`, and adds the complete messages after it. Several are together no longer than one full message."""
+        Several are together no longer than one full message.
+        """
         with self._lock:
             room = CHARACTERS_PER_MESSAGE - self._next_length()
             contents = [self._take()]
-            while self._has_backlog() and (room := room - self._next_length()) >= 0:
+            while len(contents) < limit and self._has_backlog() and (room := room - self._next_length()) >= 0:
                 contents.append(self._take())
             return contents
 

@@ -17,6 +17,8 @@ PROGRESS_SECONDS = 0.5
 HEARTBEAT_SECONDS = 10
 # A writer that has made no request for this long checks whether it was stopped.
 CHECK_SECONDS = 1
+# A larger request would use up many seconds of a low `maxMessageRate`, or replace a short history at once.
+MESSAGES_PER_REQUEST = 10
 
 
 class StreamSender:
@@ -77,7 +79,7 @@ class StreamSender:
             until_check = self._requested_at + CHECK_SECONDS - now
             if until_message <= 0:
                 # The option `interval` separates any two messages, so they cannot share a request.
-                await self.send(*([self._outbox.take()] if self._interval else self._outbox.take_batch()))
+                await self.send(*self._outbox.take_batch(1 if self._interval else MESSAGES_PER_REQUEST))
             elif until_check <= 0:
                 await self._request(self._channel.check)
             else:
