@@ -101,9 +101,8 @@ local function append(arguments, at, last_argument, first_key, last_key)
     marks_module.locate(length)
     marks_module.trim(marks, new_marks)
   end
-  -- The key must outlast its newest message. Its expiry is the ttl, but at least EXPIRY_MIN.
-  local EXPIRY_MIN = 600000
-  if is_next_second or ttl + 1000 > EXPIRY_MIN then
+  -- The key must outlast its newest message.
+  if is_next_second or ttl + 1000 > tonumber(expiry) then
     redis.call('PEXPIRE', key, expiry)
   end
   if #rows > 0 then
