@@ -36,11 +36,11 @@ impl<V> NameTable<V> {
     }
 }
 
-/// The names must be distinct and in order.
+/// The names must be distinct.
 impl<K: Into<Arc<str>>, V> FromIterator<(K, V)> for NameTable<V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
-        let entries: Vec<(Arc<str>, V)> = entries.into_iter().map(|(name, value)| (name.into(), value)).collect();
-        debug_assert!(entries.is_sorted_by(|(one, _), (next, _)| one < next));
+        let mut entries: Vec<(Arc<str>, V)> = entries.into_iter().map(|(name, value)| (name.into(), value)).collect();
+        entries.sort_by(|(one, _), (other, _)| one.cmp(other));
         NameTable(entries)
     }
 }

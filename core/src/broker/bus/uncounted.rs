@@ -1,6 +1,6 @@
 //! The channels with a part of a multicast (`clients/multicast`) that has no result yet, and whose primary is not its directory.
 //!
-//! That primary can confirm the batch before the directory has counted the subscribers and recorded the use. Until it has, only this keeps
+//! That primary can confirm the batch before the directory has counted the subscribers and recorded the use. In between, only this keeps
 //! the channel from expiring.
 
 use crate::base::id::ChannelId;
