@@ -64,6 +64,11 @@ impl PublishError {
     /// The channel is about to become durable, or just has. The message is not stored, and a retry reaches the new channel.
     pub(crate) const CONVERTING: Self = PublishError::Storage(StorageError::Unavailable);
 
+    /// Whether a queue that refuses several tasks with this error may accept some of them alone.
+    pub(crate) fn may_spare_some_tasks(self) -> bool {
+        matches!(self, PublishError::Storage(StorageError::Refused(_)) | PublishError::TooLargeForQueue(_))
+    }
+
     /// Returns the machine-readable error code.
     pub(crate) fn code(self) -> ErrorCode {
         match self {

@@ -204,8 +204,7 @@ impl Broker {
     pub(crate) fn prefers_batches(&self, id: ChannelId, is_pipelined: bool, has_keys: bool) -> bool {
         let (catalogue, router) = (&self.shared.catalogue, &self.shared.router);
         let Some(channel) = catalogue.channel(id) else { return false };
-        // A queue would refuse all tasks if one does not fit.
-        let is_possible = has_keys && channel.history.is_some() || channel.pattern == Pattern::PubSub;
+        let is_possible = channel.history.is_some() || channel.pattern == Pattern::PubSub;
         // The bridge takes one key for a batch, and has its own limit for a message.
         let is_exported = || router.exports.as_ref().is_some_and(|exports| exports.exported(catalogue, id).is_some());
         is_possible

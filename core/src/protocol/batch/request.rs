@@ -31,7 +31,6 @@ use crate::client_memory::Charge;
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::model::pattern::To;
 use crate::model::refusal::PublishError;
-use crate::model::storage::StorageError;
 use crate::protocol::io::Io;
 use crate::protocol::joining::{Candidate, Joiner};
 use crate::protocol::keys::StoredKeys;
@@ -358,10 +357,10 @@ impl Batch {
                 }
             }
             // A duplicate idempotency key or a lack of room refuses the whole append.
-            Notification::BatchRefused
-            | Notification::Refused(
-                PublishError::Storage(StorageError::Refused(_)) | PublishError::TooLargeForQueue(_),
-            ) if !append.followers.is_empty() => self.split(io, append),
+            Notification::BatchRefused if !append.followers.is_empty() => self.split(io, append),
+            Notification::Refused(error) if error.may_spare_some_tasks() && !append.followers.is_empty() => {
+                self.split(io, append);
+            }
             Notification::Refused(refusal) => {
                 append.pairs().for_each(|pair| self.settle(io, pair, Err(refusal.into())))
             }

@@ -23,7 +23,7 @@ use crate::broker::bus::interface::{Key, Notification, Rejection};
 use crate::broker::channels::open::Opener;
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::protocol::io::Io;
-use crate::protocol::request::{not_serving, shutting_down};
+use crate::protocol::request::{is_queue, not_serving, shutting_down};
 use crate::protocol::tasks::Task;
 use crate::users::Access;
 
@@ -233,6 +233,11 @@ impl Session<'_, '_> {
                 self.send_receipt(&reply, cursor, clients, group.as_deref(), at, size_max);
             }
             (Stage::Publishing { reply: Reply::Batch(operations), .. }, Notification::BatchRefused) => {
+                self.publish_singly(operations)
+            }
+            (Stage::Publishing { reply: Reply::Batch(operations), publisher, .. }, Notification::Refused(error))
+                if error.may_spare_some_tasks() && is_queue(self.io.broker, publisher.grant.channel()) =>
+            {
                 self.publish_singly(operations)
             }
             (Stage::Publishing { reply, .. }, Notification::Messages(batch)) => self.send_reply(&reply, &batch),

@@ -183,6 +183,22 @@ fn mixed_tasks_are_stored_like_single_ones() {
 }
 
 #[test]
+fn pipelined_tasks_without_keys_share_their_syncs_and_fill_their_queue() {
+    let tasks: Vec<_> = (0..100).map(|number| json!({"data": number.to_string()})).collect();
+    for size in [100, 3] {
+        let mut jobs = named_queue(&json!({"size": size}));
+        let mut socket = jobs.app.socket("/connect", API_TOKEN);
+        let (responses, syncs) = count_syncs(&mut jobs, |jobs| publish_pipelined(jobs, &mut socket, 1, &tasks));
+        let mut expected = vec!["ok"; size];
+        expected.push("queue-full");
+        expected.resize(tasks.len(), "pipeline-failed");
+        let codes: Vec<_> = responses.iter().map(|response| response["code"].as_str().unwrap_or("ok")).collect();
+        assert_eq!(codes, expected);
+        assert!(syncs <= 8, "{syncs} syncs");
+    }
+}
+
+#[test]
 fn a_task_gains_no_rights_by_joining_another() {
     let namespaces = json!({"jobs": {"pattern": "work-queue", "allow": [{"channels": "jobs:*", "may": ["send"]}]}});
     let schedules = r#"WRS_SCHEDULES={"tick":{"queue":"jobs:a","cron":"0 0 1 1 *"}}"#;
