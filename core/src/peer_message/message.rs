@@ -4,6 +4,7 @@ use super::bridge::BridgeMessage;
 use super::directory::DirectoryMessage;
 use super::engine::EngineMessage;
 use super::field::Tagged;
+use super::multicast::Part;
 use super::storage::StorageMessage;
 use super::table::{Broadcast, Unicast};
 use super::{LinkMessage, NodeCommand};
@@ -47,6 +48,7 @@ impl Message {
             Message::Link(link_message) => link_message.data(),
             Message::Unicast { body, .. } => Some(body.weight()),
             Message::Broadcast { body, .. } => Some(body.weight()),
+            Message::Command(NodeCommand::Multicast(parts)) => Some(parts.parts.iter().map(Part::weight).sum()),
             _ => None,
         }
     }

@@ -161,11 +161,9 @@ impl Multicasts {
             parts.push(Some(OpenPart { cursor: None, clients: None, uncounted: (!is_primary).then_some(channel) }));
         }
         for (shard, parts) in by_directory.drain() {
-            if shard != bus.shard() {
-                bus.router.charge(PeerId::Shard(shard), parts.iter().map(Part::weight).sum(), Some(conn), bus.out);
-            }
             let parts = Parts { key: tag.key.0, epoch, parts: parts.into_vec() };
-            bus.send_to_shard(shard, NodeCommand::Multicast(Box::new(parts)));
+            let message = NodeCommand::Multicast(Box::new(parts)).into();
+            bus.router.send_message(PeerId::Shard(shard), message, Some(conn), bus.out);
         }
         self.pending.insert(tag.key, Pending { adapter: tag.adapter, first, parts });
     }
