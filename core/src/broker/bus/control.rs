@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::by_shard::ByShard;
 use super::interface::{ControlRequest, Notification, Tag};
 use super::reservations::{Reservations, Resource};
+use super::shard_lists::ShardLists;
 use super::{Bus, Deferred};
 use crate::auth::admission::CreateRates;
 use crate::base::boxed_map::BoxedMap;
@@ -85,7 +85,7 @@ pub(in crate::broker) struct ControlRequests {
     proposals: SerialMap<Ticket, Proposer>,
     /// These two wait for [`Deferred::Proposals`].
     unsent_proposals: Vec<(Ticket, Box<Command>, Option<IpAddr>)>,
-    unsent_outcomes: ByShard<(Ticket, Outcome)>,
+    unsent_outcomes: ShardLists<(Ticket, Outcome)>,
     operations: BTreeMap<Ticket, Tag>,
     /// The requests to revoke a user or lift a revocation that await the engine's response. Only a request to lift has the user.
     in_engine: BoxedMap<Ticket, (Tag, Option<Arc<str>>)>,
@@ -106,7 +106,7 @@ impl ControlRequests {
         ControlRequests {
             proposals,
             unsent_proposals: Vec::new(),
-            unsent_outcomes: ByShard::default(),
+            unsent_outcomes: ShardLists::default(),
             operations,
             in_engine: BoxedMap::new(),
             edits: BoxedMap::new(),

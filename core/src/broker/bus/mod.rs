@@ -3,7 +3,6 @@
 //! Each part gets them as a `Bus`. Long work runs as a *pass* of bounded *steps*, so that it cannot block the event loop.
 //! *Siblings* are the other shards of this node, and the *engine* is the Redis store that stateless servers share.
 
-pub(super) mod by_shard;
 pub(crate) mod calls;
 pub(super) mod control;
 pub(super) mod durable_namespaces;
@@ -17,6 +16,7 @@ pub(super) mod quota_state;
 pub(super) mod relays;
 pub(super) mod reservations;
 pub(super) mod retired;
+pub(super) mod shard_lists;
 pub(super) mod uncounted;
 pub(super) mod withdrawals;
 

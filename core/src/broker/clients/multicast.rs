@@ -15,8 +15,8 @@ use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::serial_map::SerialMap;
 use crate::broker::access::quotas;
 use crate::broker::bus::Bus;
-use crate::broker::bus::by_shard::ByShard;
 use crate::broker::bus::interface::{AdapterId, Key, Notification, PartReceipt, Tag};
+use crate::broker::bus::shard_lists::ShardLists;
 use crate::broker::history::{Batch, NumberedBatch};
 use crate::broker::router::{BatchOptions, NewMessage};
 use crate::model::channel::Channel;
@@ -143,7 +143,7 @@ impl Multicasts {
         // Otherwise the batches are sent when the next epoch opens.
         let is_open = bus.authority().is_open(epoch);
         let mut parts = Vec::with_capacity(multicast.parts.len());
-        let mut by_directory = ByShard::default();
+        let mut by_directory = ShardLists::default();
         for (channel, key, frames) in multicast.parts {
             let directory = bus.membership().directory(channel);
             let is_primary = is_open && bus.membership().owner_address(channel) == Some((from.session, directory));

@@ -4,8 +4,8 @@
 use crate::base::id::{ChannelId, ShardId};
 use crate::base::time::Time;
 use crate::broker::Broker;
-use crate::broker::bus::by_shard::ByShard;
 use crate::broker::bus::fences::{Cause, Fenced};
+use crate::broker::bus::shard_lists::ShardLists;
 use crate::broker::channels::{expiry, fence_requests};
 use crate::context::Cx;
 use crate::model::catalogue::Outcome;
@@ -15,7 +15,7 @@ impl Broker {
     /// Handles [`NodeCommand::Expire`].
     pub(in crate::broker) fn on_expire(&mut self, cx: &mut Cx, owner: ShardId, channels: Vec<ChannelId>) {
         let bus = &mut self.shared.bus(cx);
-        let mut ended = ByShard::default();
+        let mut ended = ShardLists::default();
         for channel in channels {
             if !self.session.fencing.add(channel, Cause::Timeout(owner)) {
                 ended.push(owner, (channel, Some(expiry::retry_time(bus.now))));
@@ -25,7 +25,7 @@ impl Broker {
     }
 
     pub(in crate::broker) fn on_fenced(&mut self, cx: &mut Cx, results: Vec<Fenced>) {
-        let mut ended = ByShard::default();
+        let mut ended = ShardLists::default();
         for Fenced { channel, cause, asked, activity } in results {
             let bus = &mut self.shared.bus(cx);
             let owner = match cause {
@@ -51,7 +51,7 @@ impl Broker {
 
     /// The proposals to delete fenced channels have their outcomes.
     pub(in crate::broker) fn on_expiries_settled(&mut self, cx: &mut Cx, outcomes: Vec<(ChannelId, Outcome)>) {
-        let mut ended = ByShard::default();
+        let mut ended = ShardLists::default();
         for (channel, outcome) in outcomes {
             let bus = &mut self.shared.bus(cx);
             match self.session.fencing.on_settled(bus, channel, outcome) {
@@ -69,7 +69,7 @@ impl Broker {
     }
 
     /// Tells the owners of these channels when to check them again, if at all, and continues with the other channels.
-    fn end_expiries(&mut self, cx: &mut Cx, mut ended: ByShard<(ChannelId, Option<Time>)>) {
+    fn end_expiries(&mut self, cx: &mut Cx, mut ended: ShardLists<(ChannelId, Option<Time>)>) {
         let bus = &mut self.shared.bus(cx);
         ended.send(bus, |channels| NodeCommand::ExpiriesEnded(channels.into_vec()));
         self.session.fencing.advance(bus);

@@ -7,18 +7,18 @@ use crate::base::id::ShardId;
 use crate::peer_message::NodeCommand;
 
 #[derive(Debug)]
-pub(in crate::broker) struct ByShard<T> {
+pub(in crate::broker) struct ShardLists<T> {
     /// Ordered by shard. No list is empty.
     lists: Vec<(ShardId, SmallVec<T, 1>)>,
 }
 
-impl<T> Default for ByShard<T> {
+impl<T> Default for ShardLists<T> {
     fn default() -> Self {
-        ByShard { lists: Vec::new() }
+        ShardLists { lists: Vec::new() }
     }
 }
 
-impl<T> ByShard<T> {
+impl<T> ShardLists<T> {
     pub(in crate::broker) fn is_empty(&self) -> bool {
         self.lists.is_empty()
     }
