@@ -58,9 +58,11 @@ pub enum Change {
 
 /// The changes that a message from shard 0 reports as applied, with their numbers in the log. The differences to a snapshot have
 /// the number 0.
+#[expect(clippy::disallowed_methods, reason = "only the simulators use it")]
 pub fn applied_changes(message: &PeerMessage) -> Vec<(u64, Change)> {
     let change_of = |command: &Command| match command {
-        Command::Create { id, .. } => Some(Change::Create(*id)),
+        // Each node proposes a shared feed, with the id from its definition.
+        Command::Create { id, channel, .. } if !channel.is_shared_feed() => Some(Change::Create(*id)),
         Command::Delete { id, .. } => Some(Change::Delete(*id)),
         Command::Node(change) => Some(Change::Node(change.clone())),
         _ => None,
