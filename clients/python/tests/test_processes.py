@@ -7,6 +7,7 @@ import re
 import signal
 import subprocess
 import sys
+import time
 
 import pytest
 from support import PACKAGE, PATIENCE, Process, script, tasks, unique, until
@@ -104,6 +105,23 @@ def test_a_child_that_dies_while_it_is_idle_costs_no_attempt(trial):
     os.kill(starts(worker)[0], signal.SIGKILL)
     until(lambda: alive(*starts(worker)), [])
     trial.add("second")
+    worker.logged("end second")
+    until(trial.tasks, [])
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_a_child_that_dies_before_it_starts_its_task_costs_no_attempt(trial):
+    trial.add("first")
+    worker = trial.work()
+    child = int(worker.logged(r"start first (\d+)")[1])
+    until(trial.tasks, [])
+    # Like a killed process that still frees its memory, a stopped one looks alive and reads nothing.
+    os.kill(child, signal.SIGSTOP)
+    until(lambda: state_of(child), "T")
+    trial.add("second")
+    until(trial.tasks, [("leased", 1)])
+    time.sleep(0.2)
+    os.kill(child, signal.SIGKILL)
     worker.logged("end second")
     until(trial.tasks, [])
 

@@ -35,7 +35,10 @@ class Cancel(NamedTuple):
 
 
 def main(connection: Any, pickled_handler: bytes, stores_results: bool) -> None:
-    """The first message is `None` if the handler has loaded, or else the traceback."""
+    """The first message is `None` if the handler has loaded, or else the traceback.
+
+    For each task, `None` precedes the call of the handler, and the outcome follows it.
+    """
     _end_with_parent()
     try:
         handler = pickle.loads(pickled_handler)
@@ -49,6 +52,7 @@ def main(connection: Any, pickled_handler: bytes, stores_results: bool) -> None:
         connection.send(None)
         process = os.getpid()
         for task, cancellation in iter(tasks.get, None):
+            connection.send(None)
             outcome = contextvars.copy_context().run(call_handler, handler, task, cancellation, stores_results)
             if os.getpid() != process:
                 # The handler has forked, and the copy has returned or raised `SystemExit`.

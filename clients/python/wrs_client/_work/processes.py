@@ -79,10 +79,16 @@ class _Child:
 
     def run(self, call: Call) -> Outcome:
         kill_at = math.inf
+        has_started = False
         try:
             self._connection.send(child.task_message(call.task, call.cancellation))
-            while not self._has_message():
-                if kill_at == math.inf and call.cancellation.peek():
+            while True:
+                if self._has_message():
+                    outcome: Outcome | None = self._connection.recv()
+                    if outcome:
+                        return outcome
+                    has_started = True
+                elif kill_at == math.inf and call.cancellation.peek():
                     kill_at = time.monotonic() + GRACE_SECONDS
                     self._connection.send(child.Cancel(call.cancellation.is_time_limit))
                 elif time.monotonic() >= kill_at:
@@ -93,10 +99,13 @@ class _Child:
                     )
                     self.kill()
                     return INTERRUPTED
-            outcome: Outcome = self._connection.recv()
-            return outcome
         except EOFError, OSError:
-            error = f"The handler's process {self.stop()}"
+            ending = self.stop()
+            # A killed process looks alive until it has freed its memory, so it can get a task that it never sees.
+            if not has_started:
+                log.warning("An idle process of the handler %s, and is replaced.", ending)
+                return INTERRUPTED
+            error = f"The handler's process {ending}"
             log.error("Task %s failed in attempt %d. %s.", task_label(call.task), call.task.attempt, error)
             return Outcome("nack", error) if kill_at == math.inf else INTERRUPTED
 
