@@ -5,13 +5,16 @@
 
 pub(crate) mod calls;
 pub(super) mod control;
+mod delivery;
 pub(super) mod durable_namespaces;
 pub(super) mod entrance;
+mod entries;
 pub(super) mod fences;
 pub(crate) mod interface;
 pub(super) mod lingering;
 pub(crate) mod outcomes;
 pub(super) mod pacing;
+mod peers;
 pub(super) mod quota_state;
 pub(super) mod relays;
 pub(super) mod reservations;
@@ -25,17 +28,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use self::outcomes::CreateError;
-use super::history;
 use super::history::event::StoreEvent;
-use super::history::page::StoredBatch;
 use super::router::authority::Authority;
-use super::router::flow_control::Credit;
 use super::router::membership::Membership;
 use super::router::owner::OwnerState;
-use super::router::table::{ChannelEntry, FirstHop, Receiver, SlotIndex};
+use super::router::table::SlotIndex;
 use super::router::{Router, Sender};
 use crate::auth::tokens::ScopedTokenId;
 use crate::base::allowance::{scaled, step_size};
@@ -44,31 +44,24 @@ use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::base::timers::Timers;
 use crate::base::versions::ESCAPES_SINCE;
-use crate::codec::encoding::{Encoding, HistoryPosition};
-use crate::codec::frame;
-use crate::codec::frame::OpCode;
-use crate::codec::object::Label;
 use crate::context::{Cx, Env};
 use crate::effect::{Actions, Effect};
 use crate::model::catalogue::Catalogue;
 use crate::model::channel::Retention;
 use crate::model::leases::Leases;
 use crate::model::members::Members;
-use crate::model::pattern::envelope;
-use crate::model::refusal::PublishError;
 use crate::model::revocations::EngineRevocations;
-use crate::peer_message::directory::DirectoryMessage;
-use crate::peer_message::field::{LIST_MAX, Tagged};
-use crate::peer_message::{AssignedBatch, Broadcast, LinkMessage, Message, NodeCommand, PeerId, Ticket, Unicast};
+use crate::peer_message::field::LIST_MAX;
+use crate::peer_message::{AssignedBatch, Ticket};
 use crate::redis::{Content, Request};
 use crate::settings::Config;
 use crate::telemetry::event::Event;
-use crate::telemetry::metrics::{Counter, Limit, Metrics};
+use crate::telemetry::metrics::{Limit, Metrics};
 use crate::users::authenticator::Current;
 use crate::webhook::HookId;
 use interface::{
-    AdapterId, Batch, BrokerEvent, ControlRequest, DEFINE, DELETE, Description, Key, Notification, RECHECK, ShardAddr,
-    Sink, Tag,
+    AdapterId, BrokerEvent, ControlRequest, DEFINE, DELETE, Description, Key, Notification, RECHECK, ShardAddr, Sink,
+    Tag,
 };
 use quota_state::Quotas;
 
@@ -76,8 +69,6 @@ use quota_state::Quotas;
 const IDLE_CAPACITY: usize = 256;
 /// With this divisor, an urgent step is as large as eight ordinary ones on a server, and as one with the simulators' small `list_chunk`.
 const CHUNK_PER_URGENT_STEP: usize = 32;
-/// Enough bytes for the error message of any refusal.
-const REFUSAL_BYTES: usize = 192;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Timer {
@@ -520,307 +511,5 @@ impl<'a> Bus<'a> {
 
     pub(super) fn retention(&self, channel: ChannelId) -> Option<Retention> {
         self.catalogue.get(channel)?.channel.history
-    }
-
-    /// Whether a channel may be used although it is not in the catalogue.
-    pub(super) fn is_ephemeral(&self, channel: ChannelId) -> bool {
-        channel.is_hashed() && self.common.allows_ephemeral
-    }
-
-    /// The channel's slot in the subscription table, which is created if necessary. `None` if there is no such channel.
-    pub(super) fn slot(&mut self, channel: ChannelId) -> Option<SlotIndex> {
-        match self.catalogue.get(channel) {
-            Some(entry) => Some(self.router.slot_for(self.catalogue, channel, entry)),
-            None => self.is_ephemeral(channel).then(|| self.router.table.slot_for_ephemeral(channel)),
-        }
-    }
-
-    /// The channel's entry in the subscription table, which is created if necessary.
-    pub(super) fn entry_or_insert(&mut self, channel: ChannelId) -> Option<&mut ChannelEntry> {
-        let slot = self.slot(channel)?;
-        self.router.table.at(slot)
-    }
-
-    pub(super) fn entry(&mut self, channel: ChannelId) -> Option<&mut ChannelEntry> {
-        let slot = self.router.table.find(channel)?;
-        self.router.table.at(slot)
-    }
-
-    pub(super) fn subscriber_count(&self, channel: ChannelId) -> usize {
-        self.router.table.get(channel).map_or(0, |entry| entry.receivers.len())
-    }
-
-    /// Removes a channel from the subscription table if nobody uses it. The directory and shard 0 record the last use of a channel
-    /// of the catalogue, so they keep its entry, or only that time if they have many.
-    pub(super) fn remove_if_idle(&mut self, channel: ChannelId) {
-        let is_ephemeral = self.is_ephemeral(channel) && self.catalogue.get(channel).is_none();
-        let is_removed = if is_ephemeral || !self.membership().tracks_route(channel) {
-            self.router.table.get(channel).is_some_and(ChannelEntry::is_unused)
-                && self.router.table.remove(channel).is_some()
-        } else {
-            self.has_many_entries() && !self.keeps_entry(channel) && self.router.table.free_if_unused(channel)
-        };
-        if is_removed {
-            self.router.encoder.remove_label(channel);
-        }
-    }
-
-    /// Whether an entry is in use, or lingers.
-    fn keeps_entry(&mut self, channel: ChannelId) -> bool {
-        if self.router.table.get(channel).is_none_or(|entry| entry.is_lingering || !entry.is_freeable()) {
-            return true;
-        }
-        let lingers = self.linger(lingering::Idle::Entry(channel));
-        if let Some(entry) = self.entry(channel) {
-            entry.is_lingering = lingers;
-        }
-        lingers
-    }
-
-    /// An entry has lingered for long enough.
-    pub(super) fn free_entry(&mut self, channel: ChannelId) {
-        let Some(entry) = self.entry(channel) else { return };
-        entry.is_lingering = false;
-        if self.router.table.free_if_unused(channel) {
-            self.router.encoder.remove_label(channel);
-        }
-    }
-
-    /// Up to this many entries of a table stay while they are idle, so that the next message need not restore one.
-    pub(super) fn idle_entries_max(&self) -> usize {
-        self.step_size() - 1
-    }
-
-    #[inline]
-    pub(super) fn has_many_entries(&self) -> bool {
-        self.router.table.len() > self.idle_entries_max()
-    }
-
-    /// Like [`Bus::slot`], and keeps the entry until [`Bus::end_request`].
-    pub(super) fn begin_request(&mut self, channel: ChannelId, key: Key) -> Option<SlotIndex> {
-        let slot = self.slot(channel)?;
-        let is_tracked = self.membership().tracks_route(channel);
-        if let Some(entry) =
-            self.router.table.at(slot).filter(|entry| !is_tracked || entry.first_hop == FirstHop::Store)
-        {
-            entry.add_request(key.0);
-        }
-        Some(slot)
-    }
-
-    pub(super) fn end_request(&mut self, channel: ChannelId, key: Key) {
-        if let Some(entry) = self.entry(channel) {
-            entry.remove_request(key.0);
-        }
-        if self.has_many_entries() || !self.membership().tracks_route(channel) {
-            self.remove_if_idle(channel);
-        }
-    }
-
-    pub(super) fn send_to(&mut self, peer: PeerId, message: LinkMessage) {
-        self.router.forward(peer, message, None, self.out);
-    }
-
-    /// Sends a message that contains its own address.
-    pub(super) fn send(&mut self, message: LinkMessage) {
-        self.send_from(None, message);
-    }
-
-    /// Like [`Bus::send`], and pauses the connection `source` while the peer's window is full.
-    pub(super) fn send_from(&mut self, source: Option<ConnId>, message: LinkMessage) {
-        let next = self.router.membership.next_hop(&message).unwrap_or(PeerId::Shard(self.shard()));
-        self.router.forward(next, message, source, self.out);
-    }
-
-    /// Sends a message to a shard of this node, which may be this one.
-    pub(super) fn send_to_shard(&mut self, shard: ShardId, message: impl Into<Message>) {
-        self.router.send_message(PeerId::Shard(shard), message.into(), None, self.out);
-    }
-
-    pub(super) fn send_to_directory(&mut self, channel: ChannelId, message: impl Into<Message>) {
-        self.send_to_shard(self.membership().directory(channel), message);
-    }
-
-    pub(super) fn send_to_siblings<M: Into<Message>>(&mut self, mut message: impl FnMut() -> M) {
-        for shard in self.membership().siblings() {
-            self.send_to_shard(shard, message());
-        }
-    }
-
-    pub(super) fn send_to_all_shards<M: Into<Message>>(&mut self, mut message: impl FnMut() -> M) {
-        self.send_to_shard(self.shard(), message());
-        self.send_to_siblings(message);
-    }
-
-    /// Sends a message to one shard of any node, which may be this one. Pauses `source` while the peer's window is full.
-    pub(super) fn unicast(&mut self, source: Option<ConnId>, to: ShardAddr, body: impl Into<Unicast>) {
-        let next = self.membership().toward(to.0, to.1).unwrap_or(PeerId::Shard(self.shard()));
-        let body: Unicast = body.into();
-        debug_assert!(to.0 != self.addr().0 || body.size().fits(), "a cluster could not send this message");
-        let message = Message::Unicast { to, from: self.addr(), body };
-        self.router.send_message(next, message, source, self.out);
-    }
-
-    /// Sends a message to every other shard with subscribers on a channel, whose route this shard must know. Pauses `source` while
-    /// a peer's window is full.
-    pub(super) fn broadcast(
-        &mut self,
-        source: Option<ConnId>,
-        channel: ChannelId,
-        from: ClientId,
-        body: impl Into<Broadcast>,
-    ) {
-        self.flush();
-        if let Some(slot) = self.router.table.find(channel) {
-            self.router.broadcast(slot, (channel, from), &body.into(), source, self.out);
-        }
-    }
-
-    pub(super) fn give_credit(&mut self, credits: impl IntoIterator<Item = Credit>) {
-        for (peer, bytes) in credits {
-            match self.router.windows.relay_shard(peer) {
-                Some(shard) => self.send_to_shard(shard, DirectoryMessage::Credit(bytes)),
-                None => self.send_to(peer, LinkMessage::Credit { bytes }),
-            }
-        }
-    }
-
-    /// Applies credit from a peer, and resumes whatever waited for it.
-    pub(super) fn take_credit(&mut self, peer: PeerId, bytes: usize) {
-        let (resumed, credits) = self.router.windows.credited(peer, bytes);
-        self.unthrottle(resumed);
-        self.give_credit(credits);
-    }
-
-    pub(super) fn unthrottle(&mut self, conns: impl IntoIterator<Item = ConnId>) {
-        self.common.events.extend(conns.into_iter().map(BrokerEvent::Unthrottled));
-    }
-
-    /// A primary has confirmed or refused a batch. Returns it unless it was confirmed before, which happens if it was sent again.
-    #[inline]
-    pub(super) fn take_confirmed(&mut self, channel: ChannelId, number: u64) -> Option<history::Batch> {
-        let batch = self.router.outgoing.take(channel, number)?;
-        self.resume_publishers(channel);
-        Some(batch)
-    }
-
-    /// Resumes the publishers that a channel's backlog has paused, if it has shrunk enough.
-    #[inline]
-    pub(super) fn resume_publishers(&mut self, channel: ChannelId) {
-        let resumed = self.router.outgoing.resumed(channel);
-        self.unthrottle(resumed);
-    }
-
-    /// Closes the flow control windows of some nodes, and resumes whatever waited for them.
-    pub(super) fn remove_windows(&mut self, is_gone: impl Fn(&Members, NodeSession) -> bool) {
-        for node in self.router.windows.nodes().filter(|node| is_gone(self.members(), *node)).collect::<Vec<_>>() {
-            let (resumed, credits) = self.router.windows.remove_node(node);
-            self.unthrottle(resumed);
-            self.give_credit(credits);
-        }
-    }
-
-    pub(super) fn remove_windows_of_ended_nodes(&mut self) {
-        self.remove_windows(|members, node| members.node_of(node).is_none());
-    }
-
-    /// Sends the batch that the router is gathering, and reports refused messages.
-    pub(super) fn flush(&mut self) {
-        self.router.flush(self.out);
-        self.report_refusals();
-    }
-
-    /// Notifies the publishers of messages that have turned out to reach nobody.
-    #[inline]
-    pub(super) fn report_refusals(&mut self) {
-        if !self.router.refused.is_empty() {
-            let mut refused = std::mem::take(&mut self.router.refused);
-            for (publisher, refusal) in refused.drain(..) {
-                self.refuse(publisher, refusal);
-            }
-            self.router.refused = refused;
-        }
-    }
-
-    /// Reports the result of a publish. A publisher hears about its messages in the order in which it sent them.
-    #[cold]
-    pub(super) fn report_in_order(&mut self, publisher: ClientId, result: Result<(), PublishError>) {
-        self.report_refusals();
-        if let Err(refusal) = result {
-            self.flush();
-            self.refuse(publisher, refusal);
-        }
-    }
-
-    /// Tells a client of this shard that one of its messages reached nobody.
-    #[cold]
-    pub(super) fn refuse(&mut self, publisher: ClientId, refusal: PublishError) {
-        self.metrics().increase(Counter::MessagesRefused, 1);
-        let key = Key::of(publisher);
-        self.common.refusal_counts.entry(key).and_modify(|count| *count += 1);
-        let (conn, encoding) = match (self.common.recipients.get(&key).copied(), self.router.table.receiver(key.0)) {
-            (
-                Some(Recipient { adapter, sink: Sink::Adapter(_), .. } | Recipient { adapter, added_to: Some(_), .. }),
-                _,
-            ) => {
-                return self.notify(Tag { adapter, key }, Notification::Refused(refusal));
-            }
-            (Some(Recipient { sink: Sink::Direct { conn, encoding }, .. }), _)
-            | (None, Some(&Receiver { conn, encoding, .. })) => (conn, encoding),
-            (None, None) => return,
-        };
-        self.emit(BrokerEvent::MessageRefused(conn, refusal));
-        let (mut text, mut frames) = (BytesMut::with_capacity(REFUSAL_BYTES), BytesMut::with_capacity(REFUSAL_BYTES));
-        // A page's `join()` would take the error for a message of its channel.
-        let is_note = encoding == Encoding::Numbered
-            && matches!(refusal, PublishError::RateLimited | PublishError::TooLargeForNamespace(_));
-        text.extend_from_slice(if is_note { b"!warning " } else { b"" });
-        envelope::error_message(&mut text, refusal.code().as_str(), &refusal.message());
-        frame::encode(&mut frames, OpCode::Text, &text);
-        self.write(conn, None, if is_note { Encoding::Frames } else { encoding }, frames.freeze());
-    }
-
-    /// Delivers messages to a [`Recipient`], if it is still connected.
-    pub(super) fn deliver(&mut self, key: Key, frames: Bytes) {
-        match self.common.recipients.get(&key).copied() {
-            Some(Recipient { sink: Sink::Direct { conn, encoding }, added_to, .. }) => {
-                self.write(conn, added_to, encoding, frames)
-            }
-            Some(Recipient { adapter, sink: Sink::Adapter(_), .. }) => {
-                // The router queues the recipients of a batch one after another.
-                let is_repeated = matches!(self.router.inbox.front(), Some(Message::Command(NodeCommand::DeliverToAdapter(_, next))) if std::ptr::eq(&next[..], &frames[..]));
-                let batch = Batch { frames, before: None, time: self.millis(), is_repeated };
-                self.notify(Tag { adapter, key }, Notification::Messages(batch));
-            }
-            None => {}
-        }
-    }
-
-    /// Delivers a committed batch to the subscribers that are not catching up.
-    pub(super) fn deliver_committed(&mut self, slot: SlotIndex, batch: &StoredBatch) {
-        let StoredBatch { before, time, from, ref frames } = *batch;
-        let held = self.router.deliver_committed(slot, (before, time), from, frames, self.out);
-        let mut keys = held.into_iter().map(Key).peekable();
-        while let Some(key) = keys.next() {
-            if let Some(&Recipient { adapter, .. }) = self.common.recipients.get(&key) {
-                let is_repeated = keys.peek().is_some();
-                let batch = Batch { frames: frames.clone(), before: Some(before), time, is_repeated };
-                self.notify(Tag { adapter, key }, Notification::Messages(batch));
-            }
-        }
-    }
-
-    /// Gives the encoder a channel's label: its name, or else its id.
-    #[cold]
-    pub(super) fn add_label(&mut self, channel: ChannelId) {
-        self.router.encoder.add_label(channel, || match self.catalogue.name_of(channel) {
-            Some(name) => Label::new(name.as_str()),
-            None => Label::new(&channel.display(self.config.id_length).to_string()),
-        });
-    }
-
-    pub(super) fn write(&mut self, conn: ConnId, channel: Option<ChannelId>, encoding: Encoding, mut bytes: Bytes) {
-        self.router.encoder.write(channel.as_ref(), &mut bytes, encoding, HistoryPosition::Unstored);
-        self.out.emit(Effect::Send { conn, bytes });
     }
 }
