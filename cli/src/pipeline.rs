@@ -1,4 +1,4 @@
-//! Publishes the jobs of a `push-pull` channel on `/connect`, without waiting for each receipt.
+//! Publishes the jobs of a `push-pull` channel or a work queue on `/connect`, without waiting for each receipt.
 //!
 //! A channel's own WebSocket has no receipts. HTTP requests have them, but each costs a round trip, and `max-message-rate` cannot
 //! window a batch. On `/connect` the node paces and confirms each job. All jobs have the same `pipeline` number, so the node

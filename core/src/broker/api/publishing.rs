@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use wrs_storage::protocol::APPEND_BYTES_MAX;
+
 use crate::auth::account::Standing;
 use crate::auth::grant::Grant;
 use crate::auth::tokens::Restriction;
@@ -15,7 +17,7 @@ use crate::broker::clients::publishes::Publisher;
 use crate::broker::router::{BatchOptions, NewMessage, Sender};
 use crate::broker::{Broker, store};
 use crate::codec::message::Kind;
-use crate::codec::meta::MetaRef;
+use crate::codec::meta::{MetaRef, NAME_BYTES_MAX, USER_BYTES_MAX};
 use crate::codec::payload::Payload;
 use crate::context::Cx;
 use crate::model::pattern::Pattern;
@@ -218,6 +220,16 @@ impl Broker {
         quotas::headroom((&self.shared.common.quotas, cx.config), cx.now, name, grant.standing(), || {
             grant.account(from)
         })
+    }
+
+    /// The size up to which no job or task of a publisher is too large for a channel.
+    pub(crate) fn job_size_max(&self, cx: &Cx, grant: &Grant, from: IpAddr) -> u64 {
+        let size_max = self.headroom(cx, grant, from).size_max(cx.config);
+        let queue = self.shared.catalogue.channel(grant.channel()).filter(|channel| channel.queue().is_some());
+        let Some(limits) = queue.and_then(|queue| queue.history) else { return size_max };
+        // The store counts a task's user and name towards its size.
+        let room = limits.bytes.min(APPEND_BYTES_MAX).saturating_sub((USER_BYTES_MAX + NAME_BYTES_MAX) as u64);
+        size_max.min(room)
     }
 
     /// Whether the bridge may export a batch, with the digest of its key.

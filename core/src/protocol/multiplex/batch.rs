@@ -169,6 +169,7 @@ impl Session<'_, '_> {
         end: Option<Cursor>,
         clients: u64,
         has_groups: bool,
+        size_max: Option<u64>,
     ) {
         let mut out = BytesMut::with_capacity(operations.len() * RECEIPT_BYTES);
         for (operation, later) in operations.iter().zip((0..operations.len() as u64).rev()) {
@@ -179,7 +180,7 @@ impl Session<'_, '_> {
             self.client
                 .format
                 .behavior
-                .put_event(&mut out, &Event::Receipt { id, cursor, clients, group, at, size_max: None });
+                .put_event(&mut out, &Event::Receipt { id, cursor, clients, group, at, size_max });
         }
         if !out.is_empty() {
             self.send_encoded(out.freeze());

@@ -118,8 +118,9 @@ impl Session<'_, '_> {
         let group = group.or_else(|| later_placements.iter().find_map(|task| task.group).map(Into::into));
         let at = message.wait.until();
         // A job above this limit does not end its pipeline, so a client that needs the order must not send one.
-        let size_max = (pattern == Some(Pattern::PushPull) && operation.pipeline.is_some())
-            .then(|| self.io.broker.headroom(&self.io.cx, &grant, publisher.from).size_max(self.io.cx.config));
+        let size_max = (operation.pipeline.is_some()
+            && matches!(pattern, Some(Pattern::PushPull | Pattern::WorkQueue)))
+        .then(|| self.io.broker.job_size_max(&self.io.cx, &grant, publisher.from));
         let reply = joined.into_reply(Self::take_reply(operation));
         let stage = Stage::Publishing { reply, channel, publisher, group, at, size_max };
         self.begin_request(key, stage, blocks, REQUEST_TIMEOUT);
@@ -158,7 +159,7 @@ impl Session<'_, '_> {
     ) {
         match reply {
             Reply::Frame(Some(id)) => self.send(&Event::Receipt { id, cursor, clients, group, at, size_max }),
-            Reply::Batch(operations) => self.send_receipts(operations, cursor, clients, group.is_some()),
+            Reply::Batch(operations) => self.send_receipts(operations, cursor, clients, group.is_some(), size_max),
             _ => {}
         }
     }

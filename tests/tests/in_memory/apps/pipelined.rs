@@ -297,3 +297,32 @@ fn each_job_of_a_pipeline_reports_the_largest_size_that_is_accepted() {
         assert_eq!(job(size_max), json!(["ok", null, size_max]));
     }
 }
+
+#[test]
+fn each_task_of_a_pipeline_reports_the_largest_size_that_is_accepted() {
+    let allow = json!([{"channels": "jobs:*", "may": ["send"]}]);
+    // The longest user and name take 319 bytes of a queue.
+    for (queue_bytes, size_max) in [(1_000, 681), (1 << 20, 64 << 10)] {
+        let namespaces = json!({"jobs": {"pattern": "work-queue", "queue": {"bytes": queue_bytes}, "allow": allow}});
+        let mut app = App::start(&namespaces, &["WRS_DATA_DIR=data", "WRS_PING_INTERVAL=1h"]);
+        let (token, name) = (app.jwt(&"u".repeat(255), &json!({})), "n".repeat(64));
+        let mut socket = app.socket("/connect", &token);
+        app.frames(&mut socket);
+        let mut tasks = |channel: &str, sizes: &[usize]| {
+            let task = |&size| {
+                publish(
+                    "",
+                    &json!({"id": 1, "channel": channel, "pipeline": 1, "name": name, "data": "x".repeat(size)}),
+                )
+            };
+            let responses = send(&mut app, &mut socket, &sizes.iter().map(task).collect::<Vec<_>>());
+            responses.iter().map(|response| json!([response["status"], response["maxSize"]])).collect::<Vec<_>>()
+        };
+        let accepted = json!([null, size_max]);
+        // The first task creates the queue, and the next two form a batch.
+        assert_eq!(tasks("jobs:a", &[1]), vec![accepted.clone()]);
+        assert_eq!(tasks("jobs:a", &[2, 3]), vec![accepted.clone(); 2]);
+        assert_eq!(tasks("jobs:b", &[size_max + 1]), [json!([413, null])]);
+        assert_eq!(tasks("jobs:b", &[size_max]), [accepted]);
+    }
+}
