@@ -52,6 +52,8 @@ pub fn observe(message: &PeerMessage) -> Observed {
 #[derive(Debug)]
 pub enum Change {
     Create(ChannelId),
+    /// Each node proposes it, with the id from its definition.
+    CreateSharedFeed(ChannelId),
     Delete(ChannelId),
     Node(NodeChange),
 }
@@ -61,8 +63,8 @@ pub enum Change {
 #[expect(clippy::disallowed_methods, reason = "only the simulators use it")]
 pub fn applied_changes(message: &PeerMessage) -> Vec<(u64, Change)> {
     let change_of = |command: &Command| match command {
-        // Each node proposes a shared feed, with the id from its definition.
-        Command::Create { id, channel, .. } if !channel.is_shared_feed() => Some(Change::Create(*id)),
+        Command::Create { id, channel, .. } if channel.is_shared_feed() => Some(Change::CreateSharedFeed(*id)),
+        Command::Create { id, .. } => Some(Change::Create(*id)),
         Command::Delete { id, .. } => Some(Change::Delete(*id)),
         Command::Node(change) => Some(Change::Node(change.clone())),
         _ => None,

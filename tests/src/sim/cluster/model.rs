@@ -276,8 +276,8 @@ pub struct Model {
     pub statuses: BTreeMap<u16, u64>,
     /// The number of messages delivered.
     pub deliveries: u64,
-    /// The channel creations that have been applied, by slot, process, shard and channel id.
-    pub applied_creations: BTreeSet<(usize, u64, usize, u128)>,
+    /// The channel creations that have been applied, by slot, process, shard, channel id, and the log index for a shared feed.
+    pub applied_creations: BTreeSet<(usize, u64, usize, u128, u64)>,
     /// The node sessions that have ended, as prefixes of client ids. `ended_processes` has the processes that have ended.
     pub ended_sessions: BTreeSet<String>,
     pub(super) ended_processes: BTreeSet<(usize, u64)>,

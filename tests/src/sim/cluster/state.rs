@@ -570,19 +570,22 @@ impl SimHost<'_> {
         }
     }
 
-    /// Invariant: each shard applies a channel's creation once. Changes that come from a snapshot have the number 0, and may
-    /// repeat one.
+    /// Invariant: each shard applies a channel's creation once, and each entry that creates a shared feed once. Changes that come
+    /// from a snapshot have the number 0, and may repeat one.
     fn check_applied(&mut self, log_index: u64, to: usize, change: &Change) {
-        let pid = self.state.nodes[self.slot].pid;
-        let slot = self.slot;
-        let key = |id: &ChannelId| (slot, pid, to, id.bits());
-        if let (Change::Create(id), true) = (change, log_index > 0)
-            && !self.state.model.applied_creations.insert(key(id))
-        {
-            self.state.model.record_violation(format!("node {} applied the creation of {id:?} twice", self.slot));
-        }
-        if let (Change::Delete(id), 0) = (change, log_index) {
-            self.state.model.applied_creations.remove(&key(id));
+        let (slot, pid, model) = (self.slot, self.state.nodes[self.slot].pid, &mut self.state.model);
+        let key = |id: &ChannelId, entry| (slot, pid, to, id.bits(), entry);
+        let (id, entry) = match (change, log_index) {
+            (Change::Create(id), 1..) => (id, 0),
+            (Change::CreateSharedFeed(id), 1..) => (id, log_index),
+            (Change::Delete(id), 0) => {
+                model.applied_creations.remove(&key(id, 0));
+                return;
+            }
+            _ => return,
+        };
+        if !model.applied_creations.insert(key(id, entry)) {
+            model.record_violation(format!("node {slot} applied the creation of {id:?} twice"));
         }
     }
 
