@@ -15,6 +15,8 @@ use crate::sim::stage::{ABORTED, Check, Received, ensure, text};
 
 /// A store reports within this time that it has not confirmed a message.
 const CONFIRMATION_MAX: u64 = 10 * SECOND;
+/// How many messages a user may publish at once by default.
+const BURST_MAX: usize = 50;
 
 pub(super) async fn send_regularly(app: &App, channel: &Channel) -> Check {
     let token = create_token(app, channel).await?;
@@ -52,6 +54,8 @@ async fn send_on_socket(
     let header = format!("Authorization: Bearer {token}\r\n");
     socket.write(upgrade(&format!("/channels/{}/connect", channel.address()), &header));
     let mut deadline = app.stage.now() + 2 * PATIENCE;
+    // The messages that the server may read together, because it was failing when they were sent.
+    let mut backlog = 0;
     loop {
         match socket.next(deadline).await {
             None if !session.is_open() => return Ok(ABORTED),
@@ -59,11 +63,12 @@ async fn send_on_socket(
                 let (_, message) = channel.ledger().add_message(app.stage.now());
                 channel.lifetime().record_message(server, app.stage.now());
                 socket.send_text(&message);
+                backlog += usize::from(app.timeline.may_miss_use(server, &(app.stage.now()..app.stage.now())));
             }
             Some(Received::Response(101, _)) => session.open(),
             Some(Received::Response(code, _) | Received::Close(code)) => return Ok(code),
             Some(Received::Message(error)) => {
-                check_error(app, channel, server, &error)?;
+                check_error(app, channel, server, backlog, &error)?;
                 channel.lifetime().record_failed_message();
                 continue;
             }
@@ -73,7 +78,7 @@ async fn send_on_socket(
 }
 
 /// Invariant: a message fails only where a `POST` may.
-fn check_error(app: &App, channel: &Channel, server: usize, error: &Value) -> Check {
+fn check_error(app: &App, channel: &Channel, server: usize, backlog: usize, error: &Value) -> Check {
     let now = app.stage.now();
     let is_expected = match error["code"].as_str() {
         Some("closed") => channel.spec.has(Feature::Stream),
@@ -86,6 +91,8 @@ fn check_error(app: &App, channel: &Channel, server: usize, error: &Value) -> Ch
         Some("storage-full" | "storage-unavailable" | "not-confirmed" | "unavailable") => {
             app.timeline.may_fail(server, channel.needs(), 503, &(now.saturating_sub(CONFIRMATION_MAX)..now))
         }
+        // Permitted by docs/limits.md#quotas-and-rate-limits: a user's messages beyond a burst of one second's worth are refused.
+        Some("rate-limit") => backlog > BURST_MAX && !channel.spec.has(Feature::Unnamed),
         _ => false,
     };
     ensure!(is_expected, "a sender on server {server} got {error}: {:?}", channel.spec);
