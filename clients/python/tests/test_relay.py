@@ -479,9 +479,11 @@ def test_a_feed_keeps_its_occupancy_across_a_gap(relay, port, stack, monkeypatch
 
     eve = subscribe(stack, port, "eve", two)
     assert (next(events).info, list(feed.occupancy[two])) == ({"name": "eve"}, ["bob", "eve"])
+    snapshot = feed.occupancy
     ada.close()
     eve.close()
     assert any(feed.occupancy == {two: {"bob": {"name": "bob"}}} for _ in events)
+    assert {channel: list(users) for channel, users in snapshot.items()} == {one: ["ada"], two: ["bob", "eve"]}
 
 
 def test_a_feed_of_messages_has_no_resync(relay):

@@ -1,6 +1,7 @@
 """Follows a channel or a wildcard across lost connections, and keeps the occupancy of a feed current."""
 
 import collections
+import threading
 from collections.abc import Awaitable, Callable
 from typing import Any
 from urllib.parse import urlencode
@@ -187,11 +188,16 @@ class FeedFollower(Follower):
     def __init__(self, http: Http, name: str, since: str) -> None:
         super().__init__(http, name, since, resync=True)
         self._occupancy: Occupancy = {}
+        # The channels whose dictionary of users the application has not seen. Any other is copied before it is changed.
+        self._unseen: set[str] = set()
+        self._lock = threading.RLock()
 
     @property
     def occupancy(self) -> Occupancy:
-        # `copy` is atomic, and the inner dictionaries are replaced instead of changed, so any thread can call this.
-        return self._occupancy.copy()
+        """A snapshot. Any thread can call this."""
+        with self._lock:
+            self._unseen.clear()
+            return self._occupancy.copy()
 
     def restarted(self) -> FeedFollower:
         """This follower, or a new one from the same position if it has ended."""
@@ -226,12 +232,19 @@ class FeedFollower(Follower):
         if event.source is None:
             return
         channel = event.source.channel
-        users = self._occupancy.get(channel, {})
-        if event.kind == "occupied":
-            self._occupancy[channel] = users
-        elif event.kind == "vacated":
-            self._occupancy.pop(channel, None)
-        elif event.kind == "join" and event.user is not None:
-            self._occupancy[channel] = users | {event.user: event.info}
-        elif event.kind == "leave" and event.user in users:
-            self._occupancy[channel] = {user: info for user, info in users.items() if user != event.user}
+        with self._lock:
+            if event.kind == "occupied":
+                self._occupancy.setdefault(channel, {})
+            elif event.kind == "vacated":
+                self._occupancy.pop(channel, None)
+                self._unseen.discard(channel)
+            elif event.kind == "join" and event.user is not None:
+                self._users_to_change(channel)[event.user] = event.info
+            elif event.kind == "leave" and event.user is not None and event.user in self._occupancy.get(channel, ()):
+                del self._users_to_change(channel)[event.user]
+
+    def _users_to_change(self, channel: str) -> dict[str, Any]:
+        if channel not in self._unseen or channel not in self._occupancy:
+            self._occupancy[channel] = dict(self._occupancy.get(channel, {}))
+            self._unseen.add(channel)
+        return self._occupancy[channel]
