@@ -80,7 +80,7 @@ export class Connection extends Emitter {
     const owner = {
       session: this.#session,
       publish: this.publish.bind(this),
-      onClose: () => this.#subscriptions.remove(channel),
+      onClose: () => this.#subscriptions.remove(subscription),
     };
     const subscription = new (channel.includes('*') ? Wildcard : Subscription)(owner, channel, options);
     this.#subscriptions.add(subscription);

@@ -36,20 +36,20 @@ export class SubscriptionTable {
   /** @param {Subscription} subscription */
   add(subscription) {
     this.#subscriptions.set(subscription.channel, subscription);
-    this.#synchronize();
+    this.#synchronize([subscription]);
   }
 
-  /** @param {string} channel */
-  remove(channel) {
-    this.#subscriptions.delete(channel);
-    this.#synchronize();
+  /** @param {Subscription} subscription */
+  remove(subscription) {
+    this.#subscriptions.delete(subscription.channel);
+    this.#synchronize([subscription]);
   }
 
   /** Subscribes on a new transport. @param {Multiplexer} transport @param {() => void} onReady Runs before any subscription opens. */
   onOpen(transport, onReady) {
     const requested = [...transport.requested];
     this.#routes.clear();
-    this.#synchronize();
+    this.#synchronize(this.all());
     onReady();
     transport.channels?.forEach((result, index) => this.#onResult(transport, requested[index], result));
     if (transport.requested.size < requested.length) this.#replaceEndedStream(transport);
@@ -75,28 +75,30 @@ export class SubscriptionTable {
     if (![...transport.requested].some(({ readyState }) => readyState === OPEN)) this.#session.reopen(true);
   }
 
-  #synchronize() {
+  /** @param {Subscription[]} changed An event stream is compared with all subscriptions instead, because it is replaced as a whole. */
+  #synchronize(changed) {
     const transport = this.#session.transport();
     if (!transport) return;
     const { requested, isHttp, send } = transport;
-    const wanted = this.all();
-    const removed = [...requested].filter(({ readyState }) => readyState >= CLOSING);
-    const added = wanted
-      .slice(0, isHttp ? STREAM_CHANNELS_MAX : Infinity)
-      .filter((subscription) => !requested.has(subscription));
     if (!isHttp) {
-      for (const subscription of removed) {
-        requested.delete(subscription);
-        send({ op: 'unsubscribe', channel: subscription.channel }, () => {});
-      }
-      for (const subscription of added) {
+      for (const subscription of changed) {
         const { channel, token, echo } = subscription;
-        requested.add(subscription);
-        send({ op: 'subscribe', channel, since: subscription.since(), token, echo }, (result) =>
-          this.#onResult(transport, subscription, result),
-        );
+        if (subscription.readyState >= CLOSING) {
+          if (requested.delete(subscription)) send({ op: 'unsubscribe', channel }, () => {});
+        } else if (!requested.has(subscription)) {
+          requested.add(subscription);
+          send({ op: 'subscribe', channel, since: subscription.since(), token, echo }, (result) =>
+            this.#onResult(transport, subscription, result),
+          );
+        }
       }
-    } else if (removed.length || added.length) {
+      return;
+    }
+    const wanted = this.all();
+    if (
+      [...requested].some(({ readyState }) => readyState >= CLOSING) ||
+      wanted.slice(0, STREAM_CHANNELS_MAX).some((subscription) => !requested.has(subscription))
+    ) {
       // A user's stream announces the expiry of its token, so that token is still valid.
       this.#session.reopen(Boolean(transport.user));
     } else {
@@ -146,6 +148,6 @@ export class SubscriptionTable {
     if (code === 401 && isCurrent() && (!transport.isHttp || transport.user) && subscription.readyState < CLOSING) {
       await this.#auth.logIn();
     }
-    if (isCurrent() && transport.requested.delete(subscription)) this.#synchronize();
+    if (isCurrent() && transport.requested.delete(subscription)) this.#synchronize([subscription]);
   }
 }
