@@ -86,6 +86,10 @@ if __name__ == "__main__":
     relay.work(sys.argv[1], globals().get("handle_elsewhere", handle), **json.loads(sys.argv[2]))
 elif os.environ["START"] == "exit":
     sys.exit(7)
+elif os.environ["START"] == "no memory":
+    from wrs_client._work import child
+
+    child.Task = lambda **_: os.kill(os.getpid(), signal.SIGKILL)
 elif os.environ["START"] == "converter":
     CONVERTER = subprocess.Popen(["sleep", "600"])
     say("imported", CONVERTER.pid)

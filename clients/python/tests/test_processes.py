@@ -110,7 +110,7 @@ def test_a_child_that_dies_while_it_is_idle_costs_no_attempt(trial):
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
-def test_a_child_that_dies_before_it_starts_its_task_costs_no_attempt(trial):
+def test_a_child_that_dies_before_its_task_arrives_costs_no_attempt(trial):
     trial.add("first")
     worker = trial.work()
     child = int(worker.logged(r"start first (\d+)")[1])
@@ -124,6 +124,12 @@ def test_a_child_that_dies_before_it_starts_its_task_costs_no_attempt(trial):
     os.kill(child, signal.SIGKILL)
     worker.logged("end second")
     until(trial.tasks, [])
+
+
+def test_a_task_that_kills_its_child_on_arrival_uses_an_attempt(trial):
+    trial.add("large")
+    trial.work(start="no memory")
+    until(trial.tasks, [("dead", 1)])
 
 
 @pytest.mark.parametrize(

@@ -21,6 +21,10 @@ from .forced_exit import flush_output
 from .threads import call_handler
 
 
+class Announce:
+    """Precedes `Run`. The child responds before it reads the task, because even that can exhaust its memory."""
+
+
 class Run(NamedTuple):
     """Starts a task."""
 
@@ -37,7 +41,7 @@ class Cancel(NamedTuple):
 def main(connection: Any, pickled_handler: bytes, stores_results: bool) -> None:
     """The first message is `None` if the handler has loaded, or else the traceback.
 
-    For each task, `None` precedes the call of the handler, and the outcome follows it.
+    Each task gets `None` in response to its `Announce`, and then its outcome.
     """
     _end_with_parent()
     try:
@@ -52,7 +56,6 @@ def main(connection: Any, pickled_handler: bytes, stores_results: bool) -> None:
         connection.send(None)
         process = os.getpid()
         for task, cancellation in iter(tasks.get, None):
-            connection.send(None)
             outcome = contextvars.copy_context().run(call_handler, handler, task, cancellation, stores_results)
             if os.getpid() != process:
                 # The handler has forked, and the copy has returned or raised `SystemExit`.
@@ -66,7 +69,9 @@ def _receive(connection: Any, tasks: queue.SimpleQueue[tuple[Task, Cancellation]
     cancellation = Cancellation()
     with contextlib.suppress(EOFError, OSError):
         while (message := connection.recv()) is not None:
-            if isinstance(message, Cancel):
+            if isinstance(message, Announce):
+                connection.send(None)
+            elif isinstance(message, Cancel):
                 cancellation.is_time_limit = message.is_time_limit
                 cancellation.set()
             else:

@@ -79,15 +79,18 @@ class _Child:
 
     def run(self, call: Call) -> Outcome:
         kill_at = math.inf
-        has_started = False
+        has_responded = False
         try:
-            self._connection.send(child.task_message(call.task, call.cancellation))
+            # If the child dies meanwhile, its response must still be read.
+            with contextlib.suppress(OSError):
+                self._connection.send(child.Announce())
+                self._connection.send(child.task_message(call.task, call.cancellation))
             while True:
                 if self._has_message():
                     outcome: Outcome | None = self._connection.recv()
                     if outcome:
                         return outcome
-                    has_started = True
+                    has_responded = True
                 elif kill_at == math.inf and call.cancellation.peek():
                     kill_at = time.monotonic() + GRACE_SECONDS
                     self._connection.send(child.Cancel(call.cancellation.is_time_limit))
@@ -102,8 +105,10 @@ class _Child:
         except EOFError, OSError:
             ending = self.stop()
             # A killed process looks alive until it has freed its memory, so it can get a task that it never sees.
-            if not has_started:
-                log.warning("An idle process of the handler %s, and is replaced.", ending)
+            if not has_responded:
+                log.warning(
+                    "Task %s is released, because its process %s before it arrived.", task_label(call.task), ending
+                )
                 return INTERRUPTED
             error = f"The handler's process {ending}"
             log.error("Task %s failed in attempt %d. %s.", task_label(call.task), call.task.attempt, error)
