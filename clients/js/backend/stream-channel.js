@@ -57,6 +57,7 @@ export class StreamChannel {
   #attempt = 1;
   #nextIndex = 0;
   #mayRead = true;
+  #sendsSingly = false;
   /** The cursor of this writer's last message. @type {string | null} */
   #receipt = null;
   /** @type {StreamClosedReason | null} */
@@ -104,6 +105,10 @@ export class StreamChannel {
 
   /** Publishes the next messages in one request. One with an `end` must be alone, and closes the stream. @param {object[]} contents */
   async append(...contents) {
+    if (this.#sendsSingly && contents.length > 1) {
+      for (const content of contents) await this.append(content);
+      return;
+    }
     const isEnd = 'end' in contents[0];
     const index = this.#nextIndex;
     const messages = contents.map((content, offset) => ({
@@ -126,7 +131,8 @@ export class StreamChannel {
       // The limit on a message's size also applies to a whole request.
       if (relayError(error).status === 413 && contents.length > 1) {
         this.#nextIndex = index;
-        for (const content of contents) await this.append(content);
+        this.#sendsSingly = true;
+        await this.append(...contents);
         return;
       }
       if (relayError(error).code !== 'closed') throw error;

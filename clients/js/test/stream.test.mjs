@@ -537,8 +537,16 @@ describe('relay.stream', { concurrency: true, timeout: 2 * PATIENCE_MS }, () => 
     );
     const small = await startServer({ config });
     t.after(() => small.stop());
-    const limited = new Relay(small.url, small.apiToken);
+    let refusals = 0;
+    const limited = new Relay(small.url, small.apiToken, {
+      fetch: async (...parameters) => {
+        const response = await fetch(...parameters);
+        if (response.status === 413) refusals++;
+        return response;
+      },
+    });
     await limited.stream('small:1', (out) => alternate(out, 30));
+    assert.equal(refusals, 1);
     assert.deepEqual(
       (await limited.history('small:1')).map((event) => event.json().index),
       Array.from({ length: 32 }, (_, index) => index),

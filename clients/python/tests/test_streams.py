@@ -146,7 +146,15 @@ def test_text_and_events_that_alternate_share_requests(wrs, monkeypatch, pairs, 
     assert max(sizes) <= 8000
 
 
-def test_messages_that_are_too_large_together_are_sent_one_by_one(start_server):
+def test_messages_that_are_too_large_together_are_sent_one_by_one(start_server, monkeypatch):
+    lines, original = [], Http._request
+
+    def record(self, *arguments):
+        request = original(self, *arguments)
+        lines.append(len(request.content.splitlines()))
+        return request
+
+    monkeypatch.setattr(Http, "_request", record)
     namespace = 'small = { pattern = "pub-sub", durable = true, closable = true }'
     with start_server(f'max-message-size = "512B"\n[namespaces]\n{namespace}') as server:
 
@@ -156,6 +164,7 @@ def test_messages_that_are_too_large_together_are_sent_one_by_one(start_server):
 
         asyncio.run(main())
         assert [message.json()["index"] for message in server.relay.history("small:1")] == list(range(32))
+    assert [count for count in lines if count > 1] == [10]
 
 
 def test_requests_keep_their_interval_and_an_idle_writer_sends_heartbeats(wrs, monkeypatch):

@@ -68,6 +68,7 @@ class StreamChannel:
         self._attempt = 1
         self._next_index = 0
         self._may_read = True
+        self._sends_singly = False
         # The cursor of this writer's last message.
         self._receipt: str | None = None
         self._closed_as: StreamClosedReason | None = None
@@ -103,6 +104,10 @@ class StreamChannel:
 
     async def append(self, *contents: dict[str, Any]) -> None:
         """Publishes the next messages in one request. One with an `end` must be alone, and closes the stream."""
+        if self._sends_singly and len(contents) > 1:
+            for content in contents:
+                await self.append(content)
+            return
         is_end = "end" in contents[0]
         index = self._next_index
         # A message that has failed may still be stored, so its index is not used again.
@@ -118,9 +123,8 @@ class StreamChannel:
         except RelayError as error:
             # The limit on a message's size also applies to a whole request.
             if error.status == 413 and len(contents) > 1:
-                self._next_index = index
-                for content in contents:
-                    await self.append(content)
+                self._next_index, self._sends_singly = index, True
+                await self.append(*contents)
                 return
             if error.code != "closed":
                 raise
