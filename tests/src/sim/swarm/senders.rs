@@ -54,7 +54,7 @@ async fn send_on_socket(
     let header = format!("Authorization: Bearer {token}\r\n");
     socket.write(upgrade(&format!("/channels/{}/connect", channel.address()), &header));
     let mut deadline = app.stage.now() + 2 * PATIENCE;
-    // The messages that the server may read together, because it was failing when they were sent.
+    // The messages since the server began to fail, which it may read together.
     let mut backlog = 0;
     loop {
         match socket.next(deadline).await {
@@ -63,7 +63,8 @@ async fn send_on_socket(
                 let (_, message) = channel.ledger().add_message(app.stage.now());
                 channel.lifetime().record_message(server, app.stage.now());
                 socket.send_text(&message);
-                backlog += usize::from(app.timeline.may_miss_use(server, &(app.stage.now()..app.stage.now())));
+                let now = app.stage.now();
+                backlog = if app.timeline.may_miss_use(server, &(now..now)) { backlog + 1 } else { 0 };
             }
             Some(Received::Response(101, _)) => session.open(),
             Some(Received::Response(code, _) | Received::Close(code)) => return Ok(code),
