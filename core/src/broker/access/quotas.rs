@@ -130,6 +130,15 @@ pub(in crate::broker) fn check_name(
     Ok(())
 }
 
+/// Takes back one message that [`check`] has counted.
+pub(in crate::broker) fn refund(bus: &mut Bus, grant: &Grant, from: IpAddr) {
+    let Some(name) = bus.catalogue.name_of(grant.channel()) else { return };
+    let (_, metered) = limits((&bus.common.quotas, bus.config), name, grant.standing(), |_| grant.account(from));
+    if let Some((meter, rate)) = metered {
+        bus.common.quotas.refund(&meter, rate);
+    }
+}
+
 /// Like [`check`], for one message of a connection's own client.
 #[inline]
 pub(in crate::broker) fn check_subscriber(

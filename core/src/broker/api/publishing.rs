@@ -222,6 +222,11 @@ impl Broker {
         })
     }
 
+    /// Returns a message of a refused batch to its publisher's rate, because it is not repeated.
+    pub(crate) fn refund_message(&mut self, cx: &mut Cx, grant: &Grant, from: IpAddr) {
+        quotas::refund(&mut self.shared.bus(cx), grant, from);
+    }
+
     /// The size up to which no job or task of a publisher is too large for a channel.
     pub(crate) fn job_size_max(&self, cx: &Cx, grant: &Grant, from: IpAddr) -> u64 {
         let size_max = self.headroom(cx, grant, from).size_max(cx.config);

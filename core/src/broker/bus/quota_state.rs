@@ -162,6 +162,13 @@ impl Quotas {
         Some(is_due.then(|| RateUse { namespace, account, cost: unreported / u32::from(shards) }))
     }
 
+    /// Takes back one message that [`Quotas::take`] has counted. The siblings keep what has been reported to them.
+    pub(in crate::broker) fn refund(&mut self, meter: &(Arc<str>, Account), rate: u64) {
+        if let Some(meter) = self.meters.get_mut(meter) {
+            meter.full_at = meter.full_at - interval(rate);
+        }
+    }
+
     /// Counts what a sibling has reported.
     pub(in crate::broker) fn add_use(&mut self, now: Time, used: &RateUse) {
         let meter = self.meters.entry((used.namespace.clone(), used.account.clone())).or_default();

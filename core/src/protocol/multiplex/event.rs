@@ -152,7 +152,7 @@ pub(super) enum Event<'a> {
         group: Option<&'a str>,
         #[serde(skip_serializing_if = "Option::is_none")]
         at: Option<u64>,
-        /// The size of the largest job that the client may publish to the channel.
+        /// A job or task of at most this size is not refused for its size.
         #[serde(rename = "maxSize", skip_serializing_if = "Option::is_none")]
         size_max: Option<u64>,
     },

@@ -30,7 +30,7 @@ use crate::users::Access;
 impl Session<'_, '_> {
     pub(super) fn publish(&mut self, operation: &mut ChannelOperation) -> Result<Started, Problem> {
         if let Some(pipeline) = operation.pipeline {
-            self.client.pipelines.check(pipeline)?;
+            self.client.pipelines.check(pipeline).inspect_err(|_| self.refund(operation))?;
         }
         Self::check_token(operation)?;
         self.check(&operation.channel, &Method::POST, "/messages")?;
@@ -102,7 +102,7 @@ impl Session<'_, '_> {
         let options = BatchOptions {
             placement: Placement { wait: message.wait, group: group.as_deref(), replaces: message.replaces },
             later_placements: &later_placements,
-            is_counted: self.client.queue.as_ref().is_some_and(|queue| queue.is_repeating(&operation.channel)),
+            is_counted: self.is_repeated(operation),
             ..keys.options()
         };
         let later = joined.later().map(|next| next.message(&grant));
@@ -125,6 +125,21 @@ impl Session<'_, '_> {
         let stage = Stage::Publishing { reply, channel, publisher, group, at, size_max };
         self.begin_request(key, stage, blocks, REQUEST_TIMEOUT);
         Ok(Started::Done)
+    }
+
+    /// Whether a publish was part of a batch that the store has refused. The quotas have then counted it.
+    fn is_repeated(&self, operation: &ChannelOperation) -> bool {
+        self.client.queue.as_ref().is_some_and(|queue| queue.is_repeating(&operation.channel))
+    }
+
+    /// A publish whose pipeline has ended must not use up its publisher's rate.
+    #[cold]
+    fn refund(&mut self, operation: &ChannelOperation) {
+        if self.is_repeated(operation)
+            && let Ok(Access::Granted(grant)) = self.authorize_publish(operation)
+        {
+            self.io.broker.refund_message(&mut self.io.cx, &grant, self.client.info.from);
+        }
     }
 
     /// The channel token of a subscription also counts for the messages on its channel. Their user is that of the connection's

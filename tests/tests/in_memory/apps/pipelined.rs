@@ -299,7 +299,7 @@ fn each_job_of_a_pipeline_reports_the_largest_size_that_is_accepted() {
 }
 
 #[test]
-fn each_task_of_a_pipeline_reports_the_largest_size_that_is_accepted() {
+fn each_task_of_a_pipeline_reports_a_size_that_is_accepted_with_any_user_and_name() {
     let allow = json!([{"channels": "jobs:*", "may": ["send"]}]);
     // The longest user and name take 319 bytes of a queue.
     for (queue_bytes, size_max) in [(1_000, 681), (1 << 20, 64 << 10)] {
@@ -324,5 +324,28 @@ fn each_task_of_a_pipeline_reports_the_largest_size_that_is_accepted() {
         assert_eq!(tasks("jobs:a", &[2, 3]), vec![accepted.clone(); 2]);
         assert_eq!(tasks("jobs:b", &[size_max + 1]), [json!([413, null])]);
         assert_eq!(tasks("jobs:b", &[size_max]), [accepted]);
+    }
+}
+
+#[test]
+fn the_tasks_after_one_that_does_not_fit_do_not_count_towards_the_rate() {
+    let allow = json!([{"channels": "log:*", "may": ["send"]}]);
+    let log = json!({"pattern": "work-queue", "queue": {"size": 45}, "maxMessageRate": 50, "allow": allow});
+    for has_keys in [false, true] {
+        let mut app = App::start(&json!({"log": log}), &["WRS_DATA_DIR=data", "WRS_PING_INTERVAL=1h"]);
+        for channel in std::iter::repeat_n("log:a", 43).chain(["log:b"]) {
+            app.manage("POST", &format!("/channels/{channel}/messages"), "0");
+        }
+        let mut socket = app.socket("/connect", &app.jwt("ada", &json!({})));
+        app.frames(&mut socket);
+        let mut accepted = |channel: &str, pipeline: u32, count: usize| {
+            let task = |number: usize| {
+                let key = has_keys.then(|| format!("key-{number}"));
+                publish(&number.to_string(), &json!({"channel": channel, "pipeline": pipeline, "key": key}))
+            };
+            let responses = send(&mut app, &mut socket, &(0..count).map(task).collect::<Vec<_>>());
+            field(&responses, "event").iter().filter(|event| **event == "ok").count()
+        };
+        assert_eq!([accepted("log:a", 1, 50), accepted("log:b", 2, 44)], [2, 44], "{has_keys}");
     }
 }
