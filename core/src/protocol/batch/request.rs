@@ -207,6 +207,13 @@ impl Batch {
                 return Some((0, None));
             }
             failure = order.failure(index, entry.group.as_ref());
+            // The quotas have counted it in a refused append, and it is not repeated after all.
+            if failure.is_some()
+                && order.is_repeated(index)
+                && let Ok(Access::Granted(grant)) = self.client.authorize(io, entry, target)
+            {
+                io.broker.refund_message(&mut io.cx, &grant, self.client.from);
+            }
         }
         let result = match failure.map_or(target, Err).and_then(|target| self.start(io, index, target, gathered)) {
             Ok(Started::Sent(publisher, append)) => {
@@ -270,8 +277,7 @@ impl Batch {
         if !io.broker.is_serving(io.cx.now) {
             return Err(not_serving(io.broker));
         }
-        let own = entry.token.as_ref().map(|token| principal.clone().with_channel_token(token));
-        let access = io.broker.authorize_as(own.as_ref().unwrap_or(principal), &target, Intent::Publish)?;
+        let access = self.client.authorize(io, entry, &target)?;
         let identity = if let Access::Granted(grant) = &access { grant.identity() } else { principal.identity() };
         let meta = message_meta(entry.meta.clone(), identity, || principal.has_api_token())?;
         let mut append = Append { first: index, followers: Vec::new(), has_group: false };
@@ -462,6 +468,15 @@ impl Batch {
             State::Done(result) => Some((&*pair.channel, result)),
             State::Unsent | State::Sent(_) | State::Joined => None,
         })
+    }
+}
+
+impl Client {
+    /// Checks an entry's own channel token, or else the credentials of the request.
+    #[inline]
+    fn authorize(&self, io: &Io, entry: &BatchEntry, target: &ChannelRef) -> Result<Access, Denied> {
+        let own = entry.token.as_ref().map(|token| self.principal.clone().with_channel_token(token));
+        io.broker.authorize_as(own.as_ref().unwrap_or(&self.principal), target, Intent::Publish)
     }
 }
 

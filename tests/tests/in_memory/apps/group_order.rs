@@ -9,7 +9,7 @@ use wrs_tests::mutation::{self, Mutation};
 use wrs_tests::sim::cluster::replay::{run_in_parallel, seeds};
 use wrs_tests::sim::random::Random;
 
-use super::app::{API_TOKEN, App, Socket, body};
+use super::app::{API_TOKEN, App, Socket, body, request_text};
 use super::queues::{Jobs, start, texts};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -196,6 +196,28 @@ fn pipelined_tasks_without_keys_share_their_syncs_and_fill_their_queue() {
         assert_eq!(codes, expected);
         assert!(syncs <= 8, "{syncs} syncs");
     }
+}
+
+#[test]
+fn the_tasks_that_a_refusal_holds_back_do_not_count_towards_the_rate() {
+    let allow = json!([{"channels": "jobs:*", "may": ["send"]}]);
+    let jobs = json!({"pattern": "work-queue", "queue": {"size": 45}, "maxMessageRate": 50, "allow": allow});
+    let mut app = App::start(&json!({"jobs": jobs}), &["WRS_DATA_DIR=data"]);
+    for queue in std::iter::repeat_n("jobs:a", 43).chain(["jobs:b"]) {
+        app.manage("POST", &format!("/channels/{queue}/messages"), "0");
+    }
+    // One connection, so that one shard measures the rate.
+    let (conn, ada) = (app.node.open([127, 0, 0, 1].into(), false), app.jwt("ada", &json!({})));
+    let mut accepted = |queue: &str, count: usize| {
+        let tasks = vec![json!({"channels": [queue], "group": "ada", "data": "x"}); count];
+        let text = request_text("POST", "/messages", &ada, "", &json!({"messages": tasks}).to_string());
+        app.node.forget_received();
+        app.node.write(conn, text.as_bytes());
+        app.wait(SECOND / 4);
+        let response = body(&app.node.response(conn).unwrap());
+        statuses(response["data"].as_array().unwrap()).into_iter().filter(|status| *status == 200).count()
+    };
+    assert_eq!([accepted("jobs:a", 50), accepted("jobs:b", 44)], [2, 44]);
 }
 
 #[test]
