@@ -23,7 +23,7 @@ use crate::webhook::HookChange;
 // A backup claims `VERSION_MIN`, so that the previous release can restore it. That release refuses one with an escaped name, or with
 // anything of storage format 7.
 const _: () =
-    assert!(VERSION == 13, "a backup must claim the new version if its catalogue has anything that older ones misread");
+    assert!(VERSION == 14, "a backup must claim the new version if its catalogue has anything that older ones misread");
 
 /// Iterates over the encoded snapshot of a catalogue, without the cluster's members. Each part is small, so encoding never blocks long.
 #[derive(Debug)]
