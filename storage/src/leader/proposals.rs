@@ -73,6 +73,7 @@ pub(super) fn write_bytes(write: &Write) -> usize {
         Operation::AppendTasks(append, tasks) => frames(append) + protocol::encoded_len(tasks),
         Operation::OfferStoredRun(append, offer) => frames(append) + protocol::encoded_len(offer),
         Operation::Schedule(change) => protocol::encoded_len(change),
+        Operation::Import(import) => protocol::encoded_len(import),
         Operation::OfferRun(append, offer) => frames(append) + protocol::encoded_len(offer),
         Operation::Replace(append, replacement) => frames(append) + protocol::encoded_len(replacement),
         Operation::NackWithFailure { error, failure, .. }

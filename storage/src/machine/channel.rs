@@ -67,6 +67,7 @@ impl Header {
             }
             // It belongs to no channel, so `Machine` applies it.
             Operation::Schedule(_) => Ok(Ok(Written::Done)),
+            Operation::Import(import) => self.import(update, *import, origin),
             Operation::Copied(copied) => feeds::advance(update, &copied).map(done),
             Operation::Configure { revision, settings } => {
                 if revision >= self.revision() {

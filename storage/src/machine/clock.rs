@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::{ChannelKey, Cursor, LOG_IDS};
+use crate::protocol::{ChannelKey, Cursor};
 
 /// A point in log time. Every moment of an earlier generation is in the past, so a recovery ends all leases and fires all
 /// timers without rewriting a row.
@@ -28,20 +28,11 @@ impl Moment {
 
     /// Returns the cursor of an offset in this generation.
     pub(super) fn cursor(self, channel: ChannelKey, offset: u64) -> Cursor {
-        Cursor { log: log_id(channel, self.generation), offset }
+        Cursor { log: channel.log(self.generation), offset }
     }
 }
 
 /// Returns when a duration has certainly passed. Log time is rounded down, so this adds a millisecond.
 pub(super) fn after(time: u64, millis: u64) -> u64 {
     if millis == 0 { time } else { time.saturating_add(millis).saturating_add(1) }
-}
-
-/// Returns [`Cursor::log`]. It is part of the storage format, because clients keep their cursors.
-pub(super) fn log_id(channel: ChannelKey, generation: u64) -> u64 {
-    // SplitMix64, so that an id does not resemble those of other channels and generations.
-    let mut bits = channel.0.wrapping_add(generation.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    (bits ^ (bits >> 31)) % LOG_IDS
 }

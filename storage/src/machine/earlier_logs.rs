@@ -8,7 +8,7 @@
 //! The rows are written before the new group starts, and no stored state depends on them. The leader replaces earlier cursors before
 //! it proposes a command, and only results show them, so replicas of versions without these rows apply the same changes.
 
-use super::clock::{Moment, log_id};
+use super::clock::Moment;
 use super::entry::Command;
 use super::keys::{self, Key, Table};
 use super::map::{Direction, Map, Result};
@@ -25,7 +25,7 @@ fn find(map: &dyn Map, channel: ChannelKey, matches: impl Fn(Cursor) -> bool) ->
     let mut found = None;
     rows::scan(map, &Key::table(channel, Table::EarlierLogs).all(), Direction::Forward, |key, offset, _| {
         let [generation] = keys::suffix(key);
-        found = Some(Cursor { log: log_id(channel, generation), offset }).filter(|last| matches(*last));
+        found = Some(Cursor { log: channel.log(generation), offset }).filter(|last| matches(*last));
         Ok(found.is_none())
     })?;
     Ok(found)

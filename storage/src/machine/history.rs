@@ -91,7 +91,18 @@ impl History {
     }
 
     pub(super) fn append(&mut self, update: &mut Update, append: &Append, publisher: Publisher) -> Result<()> {
-        let (log_time, time) = (update.now.time, append.time);
+        self.append_at(update, append, publisher, update.now.time)
+    }
+
+    /// Appends messages that were published at `log_time`.
+    pub(super) fn append_at(
+        &mut self,
+        update: &mut Update,
+        append: &Append,
+        publisher: Publisher,
+        log_time: u64,
+    ) -> Result<()> {
+        let time = append.time;
         let keeps_spans = update.has_format_3 && Spans::can_cover(self.size_max);
         for (number, message) in (1..).zip(&append.messages) {
             self.is_closed = append.closes && number == append.messages.len();

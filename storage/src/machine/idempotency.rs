@@ -95,7 +95,12 @@ impl KeyWindow {
 
     /// Stores a key that [`KeyWindow::find`] did not find.
     pub(super) fn insert(&mut self, update: &mut Update, digest: u128, offset: u64) -> Result<()> {
-        let logged = LoggedKey { digest: digest.to_le_bytes(), offset, expires: after(update.now.time, KEY_AGE_MS) };
+        self.insert_for(update, digest, offset, KEY_AGE_MS)
+    }
+
+    /// Like [`KeyWindow::insert`], for a key that lasts this long. It must not expire before an earlier one.
+    pub(super) fn insert_for(&mut self, update: &mut Update, digest: u128, offset: u64, millis: u64) -> Result<()> {
+        let logged = LoggedKey { digest: digest.to_le_bytes(), offset, expires: after(update.now.time, millis) };
         if update.has_format_3 {
             update.key_log.push(update.map, update.channel, logged)?;
         } else {

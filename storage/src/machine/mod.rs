@@ -92,6 +92,7 @@ mod header;
 mod header_row;
 mod history;
 mod idempotency;
+mod import;
 mod inventory;
 mod key_log;
 mod keys;

@@ -5,6 +5,7 @@
 
 mod blob;
 mod controls;
+mod import;
 mod node;
 mod offerer;
 mod page_limit;
@@ -28,6 +29,7 @@ pub use blob::Blob;
 pub use controls::{
     Failure, LeaseLimits, Offer, Offered, Overdue, QueueActivity, QueueTotals, Rate, RunOffer, Settlement,
 };
+pub use import::{Import, ImportedBatch, ImportedKey, ImportedState};
 pub use node::{
     BackupCommand, BackupError, BackupEvent, DiskStatus, Founding, Health, Input, Member, Output, Replica, Status, View,
 };

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use super::{
-    Blob, Cancellation, ChannelKey, Cursor, Failure, GroupRun, Kind, Lease, LeaseKey, ListPosition, Offer, RunOffer,
-    ScheduleChange, ScheduleQuery, Settings, StrictKeys, TakeDetails, TaskList, TaskResult,
+    Blob, Cancellation, ChannelKey, Cursor, Failure, GroupRun, Import, Kind, Lease, LeaseKey, ListPosition, Offer,
+    RunOffer, ScheduleChange, ScheduleQuery, Settings, StrictKeys, TakeDetails, TaskList, TaskResult,
 };
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -329,6 +329,8 @@ pub enum Operation {
     Schedule(Box<ScheduleChange>),
     /// Like `OfferRun`, for this revision of a stored schedule.
     OfferStoredRun(Append, Box<(RunOffer, Replacement, u64)>),
+    /// Copies a part of a history from memory. It needs protocol version 14 on every node, but writes only rows of format 3.
+    Import(Box<Import>),
 }
 
 /// How long a task waits before it is ready.
@@ -550,11 +552,12 @@ impl Operation {
         }
     }
 
-    /// The length of an ack's result or of a schedule, and 0 for any other operation.
+    /// The length of an ack's result, a schedule or an import, and 0 for any other operation.
     pub fn result_bytes(&self) -> usize {
         match self {
             Operation::AckWithResult(_, result) => result.bytes(),
             Operation::Schedule(change) => super::encoded_len(change),
+            Operation::Import(import) => super::encoded_len(import),
             _ => 0,
         }
     }

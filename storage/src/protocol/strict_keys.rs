@@ -120,6 +120,12 @@ impl PublisherRecord {
         self.runs.len()
     }
 
+    /// Keys with the record's floor and its highest sequence.
+    pub(crate) fn latest_keys(&self, publisher: u128) -> NumberedKeys {
+        let highest = self.runs.last().map(|run| run.end().saturating_sub(1));
+        NumberedKeys { publisher, floor: self.floor, sequences: highest.into_iter().collect() }
+    }
+
     /// The memory that the record has allocated. A single run needs none.
     pub fn heap_bytes(&self) -> usize {
         if self.runs.spilled() { self.runs.capacity() * size_of::<Run>() } else { 0 }

@@ -9,6 +9,7 @@ mod format_4;
 mod format_5;
 mod format_6;
 pub(crate) mod format_7;
+mod import;
 mod model;
 mod publishers;
 mod random;

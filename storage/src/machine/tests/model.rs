@@ -333,6 +333,7 @@ impl Channel {
             | Operation::PauseFor { .. }
             | Operation::Schedule(_)
             | Operation::OfferStoredRun(..)
+            | Operation::Import(_)
             | Operation::Copied(_) => {
                 unreachable!("the cases test these")
             }
