@@ -148,6 +148,8 @@ faults! {
     /// Faults of the conversion to durable channels, with their descriptions.
     OF_CONVERSIONS {
         ConfirmsBeforeConversion, "a channel confirms from memory until the pass has converted it";
+        AppendsAfterSeal, "a primary stores messages in memory while it copies its history to the disk";
+        KeepsReadingMemory, "subscribers do not follow a history that has moved to the disk";
         ConvertsWithoutAgreement, "a node converts channels although another has other namespaces";
     }
 

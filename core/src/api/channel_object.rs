@@ -220,6 +220,8 @@ impl ChannelObject<'_> {
             shared,
             storage,
             revision: _,
+            is_customized: _,
+            conversion: _,
             creator: _,
             feed,
         } = &**channel;

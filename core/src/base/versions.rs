@@ -12,3 +12,7 @@ pub(crate) const ESCAPES_SINCE: u8 = 13;
 pub(crate) const FORMAT_7_SINCE: u8 = 13;
 /// The assignment of only the first messages of a burst (`AssignmentRule::Pull` and `Request`).
 pub(crate) const PARTIAL_ASSIGNMENTS_SINCE: u8 = 13;
+/// The conversion of a channel to a durable one with its history (`Command::Convert` and `Operation::Import`).
+pub(crate) const COPYING_SINCE: u8 = 14;
+/// A channel that does not expire, because a request has changed its settings (`Properties::is_customized`).
+pub(crate) const CUSTOMIZED_SINCE: u8 = 14;

@@ -18,6 +18,7 @@ use super::bus::retired::Retired;
 use super::bus::withdrawals::ReceivedReleases;
 use super::channels::acknowledgements::Acknowledgements;
 use super::channels::conversions::Conversions;
+use super::channels::copies::Copies;
 use super::channels::define::DefineRequests;
 use super::channels::delete::DeleteRequests;
 use super::channels::expiry::Expiries;
@@ -82,6 +83,7 @@ pub(super) struct CatalogueWork {
     pub(super) definitions: Box<AppliedDefinitions>,
     pub(super) namespace_check: NamespaceCheck,
     pub(super) conversions: Conversions,
+    pub(super) copies: Copies,
 }
 
 /// Pending requests. Each ends with a result or a timeout.

@@ -12,14 +12,14 @@ use super::storage_codec;
 use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{Permissions, ScopedToken, ScopedTokenId};
 use crate::base::id::{ChannelId, NodeSession};
-use crate::base::versions::{CONVERSIONS_SINCE, FORMAT_7_SINCE};
+use crate::base::versions::{CONVERSIONS_SINCE, COPYING_SINCE, FORMAT_7_SINCE};
 use crate::model::catalogue::{Command, CreationLimits, Removal};
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
 use crate::model::storage::StorageCommand;
 use crate::record::channel_codec::{
-    base_version, put_attributes, put_channel, put_storage_settings, put_whole, read_attributes, read_channel, read_id,
-    read_storage_settings, read_whole,
+    base_version, put_attributes, put_channel, put_conversion, put_storage_settings, put_whole, read_attributes,
+    read_channel, read_conversion, read_id, read_storage_settings, read_whole,
 };
 use crate::record::fields::{Reader, put_blob, put_member, put_option};
 use crate::record::versions::{
@@ -55,8 +55,9 @@ const LIFT_REVOCATION: u8 = 21;
 const CREATE_WITH_STORAGE: u8 = 22;
 const UPDATE: u8 = 23;
 const CREATE_WHOLE: u8 = 24;
-/// A durable channel replaces one in memory.
-const CONVERT: u8 = 25;
+/// An empty, durable channel replaces one in memory.
+const REPLACE: u8 = 25;
+const CONVERT: u8 = 26;
 const HOOK_WITH_OPTIONS: u8 = 0x60;
 
 /// The error for a change that some member cannot read. It can be proposed once all members support the newer version.
@@ -88,7 +89,8 @@ impl Logged {
             Command::Create { channel, .. } => channel.since(),
             Command::Update { channel, changes_features: true, .. } => channel.since().max(FEATURE_UPDATES_SINCE),
             Command::Update { channel, .. } => channel.since().max(UPDATES_SINCE),
-            Command::Convert { .. } => CONVERSIONS_SINCE,
+            Command::Convert { channel, .. } => channel.since().max(COPYING_SINCE),
+            Command::Replace { .. } => CONVERSIONS_SINCE,
             Command::Delete { .. } | Command::Reset | Command::Node(_) => FIRST_VERSION,
             Command::Hook { change, .. } if change.sets_push_options() => TASKS_SINCE,
             Command::Hook { change, .. } if change.sets_options() => STORAGE_SINCE,
@@ -179,8 +181,17 @@ fn put_command(out: &mut BytesMut, command: &Command) {
                 put_storage_settings(out, channel);
             }
         }
-        Command::Convert { old, id, channel } => {
+        Command::Convert { id, base: (revision, stage), channel } => {
             out.put_u8(CONVERT);
+            put_whole(out, *id, channel);
+            out.put_u32_le(*revision);
+            out.put_u8(stage.is_some().into());
+            if let Some(stage) = stage {
+                put_conversion(out, *stage);
+            }
+        }
+        Command::Replace { old, id, channel } => {
+            out.put_u8(REPLACE);
             out.put_u128_le(old.bits());
             put_whole(out, *id, channel);
         }
@@ -275,9 +286,15 @@ fn read_command(reader: &mut Reader, version: u8) -> Option<Command> {
             Command::Update { id, channel, base, changes_features: version == FEATURE_UPDATES_SINCE }
         }
         CONVERT => {
+            let (id, channel) = read_whole(reader)?;
+            let revision = u32::from_le_bytes(reader.array()?);
+            let stage = if reader.flag()? { Some(read_conversion(reader)?) } else { None };
+            Command::Convert { id, base: (revision, stage), channel }
+        }
+        REPLACE => {
             let old = read_id(reader)?;
             let (id, channel) = read_whole(reader).filter(|(_, new)| new.is_durable() && new.feed.is_none())?;
-            Command::Convert { old, id, channel }
+            Command::Replace { old, id, channel }
         }
         DELETE => {
             let id = read_id(reader)?;
@@ -368,6 +385,7 @@ pub(super) mod tests {
     use crate::base::id::NodeId;
     use crate::model::channel::Properties;
     use crate::model::channel::{Channel, QueueFeatures, QueueSettings, Retention, Slow, Storage};
+    use crate::model::conversion::Conversion;
     use crate::model::members::Member;
     use crate::model::name::ChannelName;
     use crate::model::pattern::Pattern;
@@ -407,7 +425,7 @@ pub(super) mod tests {
 
     pub(in crate::control_plane) fn conversion(id: ChannelId) -> Command {
         let storage = Some(Arc::new(Storage { key: 7, ..Storage::default() }));
-        Command::Convert { old: id, id, channel: Properties { storage, ..Properties::clone(&with_history()) }.into() }
+        Command::convert(id, &with_history(), Properties { storage, ..Properties::clone(&with_history()) }.into())
     }
 
     pub(in crate::control_plane) fn channel() -> impl Strategy<Value = Channel> {
@@ -520,7 +538,17 @@ pub(super) mod tests {
         let hook = |change| Command::Hook { channel: id, id: HookId(3), change };
         for command in [
             create(Pattern::PubSub, false, None),
-            Command::Convert {
+            Command::convert(
+                id,
+                &with_history().at_stage(Conversion::Sealed),
+                with_history().at_stage(Conversion::Copying(7.try_into().unwrap())),
+            ),
+            Command::update(
+                id,
+                &with_history(),
+                Properties { is_customized: true, ..Properties::clone(&with_history()) }.into(),
+            ),
+            Command::Replace {
                 old: ChannelId::from_bits(9, 4),
                 id,
                 channel: Channel {

@@ -241,7 +241,7 @@ impl Cluster {
         let number = self.indexes.dispatch(index);
         match &logged.command {
             Command::Node(change) => self.apply_node_change(change),
-            Command::Create { channel, .. } | Command::Convert { channel, .. } => {
+            Command::Create { channel, .. } | Command::Convert { channel, .. } | Command::Replace { channel, .. } => {
                 self.catalogue.note_channel(number, channel)
             }
             Command::Delete { why: Removal::TimedOut, .. } => self.catalogue.note_expiry(number),

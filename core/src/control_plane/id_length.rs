@@ -31,7 +31,7 @@ pub(super) fn check(boot: &Boot, snapshot: Option<&Decoded>, configured: usize) 
         match logged.command {
             Command::Create { id, .. } => _ = ids.insert(id),
             Command::Delete { id, .. } => _ = ids.remove(&id),
-            Command::Convert { old, id, .. } if ids.remove(&old) => _ = ids.insert(id),
+            Command::Replace { old, id, .. } if ids.remove(&old) => _ = ids.insert(id),
             Command::Reset => ids.clear(),
             _ => {}
         }

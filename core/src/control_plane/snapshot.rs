@@ -22,6 +22,8 @@
 //! - 9: the revision and the creator of the preceding channel
 //! - 0x40: the preceding channel has `presenceState`
 //! - 0x41: the preceding channel is shared
+//! - 0x42: the preceding channel is customized
+//! - 0x43: the stage of the preceding channel's conversion
 //! - 0x50: the feed settings of the preceding channel
 //! - 0x60: the options of a webhook of the preceding channel
 //! - 0x70: the state of the durable channels' storage (`StorageState`)
@@ -38,12 +40,13 @@ use super::{Cluster, Directive, State, storage_codec};
 use crate::auth::tokens::ScopedToken;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeSession};
+use crate::base::versions::{COPYING_SINCE, CUSTOMIZED_SINCE};
 use crate::model::catalogue::{Catalogue, Command};
 use crate::model::channel::{Channel, Properties};
 use crate::model::members::Members;
 use crate::record::channel_codec::{
-    base_version, put_attributes, put_channel, put_feed, put_revision, put_storage_settings, read_attributes,
-    read_channel, read_feed, read_revision, read_storage_settings,
+    base_version, put_attributes, put_channel, put_conversion, put_feed, put_revision, put_storage_settings,
+    read_attributes, read_channel, read_conversion, read_feed, read_revision, read_storage_settings,
 };
 use crate::record::fields::{Reader, put_count, put_member};
 use crate::record::versions::{
@@ -65,6 +68,8 @@ const STORAGE_SETTINGS: u8 = 8;
 const REVISION: u8 = 9;
 const PRESENCE_STATE: u8 = 0x40;
 const SHARED: u8 = 0x41;
+const CUSTOMIZED: u8 = 0x42;
+const CONVERSION: u8 = 0x43;
 const FEED: u8 = 0x50;
 /// The options of a webhook of the preceding channel.
 const HOOK_OPTIONS: u8 = 0x60;
@@ -129,11 +134,12 @@ impl Builder {
         match command {
             Command::Create { id, .. }
             | Command::Update { id, .. }
+            | Command::Convert { id, .. }
             | Command::Delete { id, .. }
             | Command::Hook { channel: id, .. }
             | Command::Admit { channel: id, .. }
             | Command::Revoke { channel: id, .. } => self.note_channel(*id),
-            Command::Convert { old, id, .. } => {
+            Command::Replace { old, id, .. } => {
                 self.note_channel(*old);
                 self.note_channel(*id);
             }
@@ -211,6 +217,8 @@ fn put_item(out: &mut BytesMut, id: ChannelId, channel: Option<&Channel>) {
         shared,
         storage: _,
         revision,
+        is_customized,
+        conversion,
         creator,
         feed,
     } = &**channel;
@@ -236,6 +244,13 @@ fn put_item(out: &mut BytesMut, id: ChannelId, channel: Option<&Channel>) {
     }
     if *shared {
         out.put_u8(SHARED);
+    }
+    if *is_customized {
+        out.put_u8(CUSTOMIZED);
+    }
+    if let Some(conversion) = conversion {
+        out.put_u8(CONVERSION);
+        put_conversion(out, *conversion);
     }
     if let Some(feed) = feed {
         out.put_u8(FEED);
@@ -353,6 +368,10 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
             REVISION if log_version >= UPDATES_SINCE => read_revision(&mut reader, channels.get_mut(&last?)?)?,
             PRESENCE_STATE if log_version >= PRESENCE_STATE_SINCE => channels.get_mut(&last?)?.presence_state = true,
             SHARED if log_version >= SHARED_SINCE => channels.get_mut(&last?)?.shared = true,
+            CUSTOMIZED if log_version >= CUSTOMIZED_SINCE => channels.get_mut(&last?)?.is_customized = true,
+            CONVERSION if log_version >= COPYING_SINCE => {
+                channels.get_mut(&last?)?.conversion = Some(read_conversion(&mut reader)?);
+            }
             FEED if log_version >= UPDATES_SINCE => read_feed(&mut reader, channels.get_mut(&last?)?)?,
             STORAGE if log_version >= STORAGE_SINCE => state.storage = storage_codec::read_state(&mut reader)?,
             TRAILER => break,

@@ -11,12 +11,14 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::channel::{Channel, Properties};
+use super::conversion::Conversion;
 use super::durable_names::DurableNames;
 use super::feed::Feed;
 use super::feed_index::Feeds;
 use super::members::NodeChange;
 use super::name::ChannelName;
 use super::names::Names;
+use super::pattern::Pattern;
 use super::revocations::{Revocation, Revocations};
 use super::storage::{StorageCommand, StorageState};
 use crate::auth::tokens::{ScopedToken, ScopedTokenId, ScopedTokens};
@@ -47,9 +49,16 @@ pub(crate) enum Command {
         /// Whether it changes `presence`, `presenceState` or `closable`, which its log entry shows by its version.
         changes_features: bool,
     },
-    /// Replaces the channel `old` with a durable one of the same name and revision, which takes over its webhooks and scoped tokens.
-    /// The outcome is [`Outcome::Taken`] if the new id is in use, or `old` has changed.
+    /// Takes a channel in memory to a later stage of its conversion, the last of which is the durable channel. The outcome is
+    /// [`Outcome::Taken`] unless it has the revision and the stage in `base`.
     Convert {
+        id: ChannelId,
+        base: (u32, Option<Conversion>),
+        channel: Channel,
+    },
+    /// The conversion of protocol version 13. It replaces the channel `old` with an empty, durable one of the same name and revision, which
+    /// takes over its webhooks and scoped tokens. The outcome is [`Outcome::Taken`] if the new id is in use, or `old` has changed.
+    Replace {
         old: ChannelId,
         id: ChannelId,
         channel: Channel,
@@ -110,6 +119,11 @@ impl Command {
         Command::Update { id, base: old.revision, changes_features: !old.has_same_features(&channel), channel }
     }
 
+    /// Takes the channel `old` to the next stage of its conversion.
+    pub(crate) fn convert(id: ChannelId, old: &Channel, channel: Channel) -> Self {
+        Command::Convert { id, base: (old.revision, old.conversion), channel }
+    }
+
     /// Adds a channel without checking the limit of a namespace.
     pub(crate) fn create(id: ChannelId, channel: Channel) -> Self {
         Command::Create { id, channel, limits: CreationLimits::total(u64::MAX) }
@@ -123,12 +137,17 @@ pub(crate) struct RemovedChannel {
     /// See [`Channel::has_latest_value`].
     pub(crate) had_latest_value: bool,
     pub(crate) storage_key: Option<u64>,
+    pub(crate) was_converting: bool,
 }
 
 impl RemovedChannel {
     fn of(channel: &Channel) -> Self {
-        let storage_key = channel.storage.as_ref().map(|storage| storage.key);
-        RemovedChannel { name: channel.name.clone(), had_latest_value: channel.has_latest_value(), storage_key }
+        RemovedChannel {
+            name: channel.name.clone(),
+            had_latest_value: channel.has_latest_value(),
+            storage_key: channel.storage_key(),
+            was_converting: channel.conversion.is_some(),
+        }
     }
 }
 
@@ -137,7 +156,7 @@ impl RemovedChannel {
 pub(crate) enum Removed {
     Nothing,
     Channel(RemovedChannel),
-    /// An update has replaced the channel's settings for presence.
+    /// An update or a conversion has replaced the channel's settings for presence.
     Presence(ChannelId),
     All(Box<DeletedChannels>),
 }
@@ -149,7 +168,7 @@ pub(crate) enum Removal {
     Deleted,
     /// The channel's idle timeout expired.
     TimedOut,
-    /// A durable channel has replaced it.
+    /// It has become durable, and its clients must start again.
     Converted,
 }
 
@@ -194,7 +213,7 @@ pub(super) fn outcome_of(reason: Unchanged) -> Outcome {
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) channel: Channel,
-    /// When this node applied the creation or the last update, or when webhooks last kept the channel. It differs between nodes and
+    /// When this node applied the creation or the last update, or when a webhook or a token last kept it. It differs between nodes and
     /// affects no replicated state.
     pub(crate) since: Time,
     /// The number of the change that created the channel, or 0 if it needs no confirmation.
@@ -217,6 +236,7 @@ pub(crate) struct Catalogue {
     durable: SharedMap<ChannelId, u64>,
     durable_names: DurableNames,
     shared: SharedMap<ChannelId, ()>,
+    converting: SharedMap<ChannelId, ()>,
     feeds: Feeds,
     /// The properties of the last channel that first use has created. The next one usually has the same.
     recent_properties: Option<Arc<Properties>>,
@@ -237,7 +257,8 @@ impl Catalogue {
         let outcome = match command {
             Command::Create { id, channel, limits } => self.create(now, number, *id, channel, *limits),
             Command::Update { id, base, channel, .. } => return self.update(now, *id, *base, channel),
-            Command::Convert { old, id, channel } => return self.convert(now, number, *old, *id, channel),
+            Command::Convert { id, base, channel } => return self.convert(now, number, *id, *base, channel),
+            Command::Replace { old, id, channel } => return self.replace(now, number, *old, *id, channel),
             Command::Delete { id, why } => {
                 if *why == Removal::TimedOut {
                     self.last_expiry = self.last_expiry.max(number);
@@ -253,6 +274,12 @@ impl Catalogue {
                 self.scoped_tokens.add(*channel, *scoped_token, *at).map_or(Outcome::Full, |()| Outcome::Noted)
             }
             Command::Revoke { channel, scoped_token } => {
+                // This may be the last token that keeps the channel.
+                if self.scoped_tokens.get(*channel, *scoped_token).is_some_and(|token| token.until.is_some())
+                    && self.is(*channel, Channel::can_be_kept)
+                {
+                    self.restart_countdown(now, *channel);
+                }
                 noted_or(self.scoped_tokens.remove(*channel, *scoped_token), Outcome::Absent)
             }
             Command::RevokeUser { user, revocation, at } => {
@@ -286,10 +313,7 @@ impl Catalogue {
         if name.is_some_and(|name| !self.names.insert(name, id, channel.creator)) {
             return Outcome::Taken;
         }
-        if let Some(storage) = &channel.storage {
-            self.durable.insert(id, storage.key);
-            self.durable_names.insert(id, channel);
-        }
+        self.index_storage(id, channel);
         if channel.shared {
             self.shared.insert(id, ());
         }
@@ -307,6 +331,16 @@ impl Catalogue {
             self.set_hints(id, self.name_hint(name.as_str()));
         }
         Outcome::Created
+    }
+
+    fn index_storage(&mut self, id: ChannelId, channel: &Channel) {
+        if let Some(storage) = &channel.storage {
+            self.durable.insert(id, storage.key);
+            self.durable_names.insert(id, channel);
+        }
+        if channel.conversion.is_some() {
+            self.converting.insert(id, ());
+        }
     }
 
     /// Clones a channel. If it has the properties of the previous one, or of one of the first in its namespace, both share their
@@ -335,9 +369,40 @@ impl Catalogue {
         }
     }
 
-    fn convert(&mut self, now: Time, number: u64, old: ChannelId, id: ChannelId, new: &Channel) -> (Outcome, Removed) {
+    fn convert(
+        &mut self,
+        now: Time,
+        number: u64,
+        id: ChannelId,
+        base: (u32, Option<Conversion>),
+        new: &Channel,
+    ) -> (Outcome, Removed) {
+        let Some(Entry { channel: old, created, .. }) = self.channels.get(&id).cloned() else {
+            return (Outcome::Absent, Removed::Nothing);
+        };
+        if (old.revision, old.conversion) != base || !old.may_become(new) {
+            return (Outcome::Taken, Removed::Nothing);
+        }
+        // An abandoned attempt may have written data.
+        self.storage.tombstones.extend(old.storage_key().filter(|key| Some(*key) != new.storage_key()));
+        self.converting.remove(&id);
+        self.index_storage(id, new);
+        // No message may reach the disk before every node reads from there.
+        let created = if new.is_durable() { number } else { created };
+        self.channels.insert(id, Entry { channel: new.clone(), since: now, created });
+        let removed = match old.history {
+            None if new.is_durable() => Removed::Channel(RemovedChannel::of(&old)),
+            _ if !old.has_same_presence(new) => Removed::Presence(id),
+            _ => Removed::Nothing,
+        };
+        (Outcome::Noted, removed)
+    }
+
+    fn replace(&mut self, now: Time, number: u64, old: ChannelId, id: ChannelId, new: &Channel) -> (Outcome, Removed) {
         let Some(current) = self.channel(old) else { return (Outcome::Absent, Removed::Nothing) };
-        let is_unchanged = current.is_convertible() && current.name == new.name && current.revision == new.revision;
+        let is_plain = current.appends_at_primary() && !current.closable && current.pattern == Pattern::PubSub;
+        let is_unchanged =
+            is_plain && current.is_created_on_use() && current.name == new.name && current.revision == new.revision;
         if !is_unchanged || self.channels.contains_key(&id) {
             return (Outcome::Taken, Removed::Nothing);
         }
@@ -351,12 +416,23 @@ impl Catalogue {
 
     fn change_hook(&mut self, now: Time, channel: ChannelId, id: HookId, change: &HookChange) -> Outcome {
         // This may be the last enabled webhook, and the channel's idle timeout starts when that ends.
-        if self.is_kept_by_webhooks(channel)
-            && let Some(entry) = self.channels.get(&channel).cloned()
-        {
-            self.channels.insert(channel, Entry { since: now, ..entry });
+        if self.is_kept_by_webhooks(channel) {
+            self.restart_countdown(now, channel);
         }
         self.hooks.apply(channel, id, change).map_or_else(outcome_of, |()| Outcome::Hooked)
+    }
+
+    fn restart_countdown(&mut self, now: Time, channel: ChannelId) {
+        if let Some(entry) = self.channels.get(&channel).cloned() {
+            self.channels.insert(channel, Entry { since: now, ..entry });
+        }
+    }
+
+    /// Until which Unix time in milliseconds a channel's scoped tokens suspend its idle timeout. A token without a `ttl` lasts as long as
+    /// its channel, and so cannot keep it.
+    pub(crate) fn kept_by_tokens_until(&self, id: ChannelId) -> Option<u64> {
+        let may_be_kept = self.scoped_tokens.count() > 0 && self.is(id, Channel::can_be_kept);
+        may_be_kept.then(|| self.scoped_tokens.of(id).filter_map(|token| token.until).max())?
     }
 
     /// Whether a channel's webhooks suspend its idle timeout. A relay needs the entry of a shared channel for disabled ones too.
@@ -378,10 +454,15 @@ impl Catalogue {
         if channel.shared {
             self.shared.remove(&id);
         }
-        if let Some(storage) = &channel.storage {
+        if channel.is_durable() {
             self.durable.remove(&id);
             self.durable_names.remove(&channel);
-            self.storage.tombstones.extend([storage.key]);
+        }
+        if channel.conversion.is_some() {
+            self.converting.remove(&id);
+        }
+        if let Some(key) = channel.storage_key() {
+            self.storage.tombstones.extend([key]);
         }
         if let Some(feed) = &channel.feed {
             self.feeds.remove(id);
@@ -393,9 +474,9 @@ impl Catalogue {
         (Outcome::Deleted, Removed::Channel(RemovedChannel::of(&channel)))
     }
 
-    /// Whether a durable channel exists or has existed.
+    /// Whether a durable channel exists, has existed, or is about to.
     pub(crate) fn has_storage(&self) -> bool {
-        self.storage.is_in_use() || !self.durable.is_empty()
+        self.storage.is_in_use() || !self.durable.is_empty() || !self.converting.is_empty()
     }
 
     /// The partition has a feed's positions in durable sources, and deletes them like the data of a channel.
@@ -410,6 +491,9 @@ impl Catalogue {
         self.durable_names = DurableNames::default();
         self.shared = SharedMap::default();
         self.storage.tombstones.extend(std::mem::take(&mut self.durable).iter().map(|(_, key)| *key));
+        let converting = std::mem::take(&mut self.converting);
+        let copies = converting.iter().filter_map(|(id, ())| self.channels.get(id)?.channel.storage_key());
+        self.storage.tombstones.extend(copies);
         let feeds = std::mem::take(&mut self.feeds);
         for (_, feed) in feeds.all() {
             self.delete_positions(feed);
@@ -526,6 +610,16 @@ impl Catalogue {
     /// The storage key of each durable channel.
     pub(crate) fn storage_keys(&self) -> &SharedMap<ChannelId, u64> {
         &self.durable
+    }
+
+    /// The channels that are sealed, and not durable yet.
+    pub(crate) fn converting(&self) -> &SharedMap<ChannelId, ()> {
+        &self.converting
+    }
+
+    #[inline]
+    pub(crate) fn is_converting(&self, id: ChannelId) -> bool {
+        !self.converting.is_empty() && self.converting.contains_key(&id)
     }
 
     /// The channels whose history is in the engine.

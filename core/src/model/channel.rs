@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use wrs_storage::protocol::LeaseLimits;
 
+use super::conversion::Conversion;
 use super::feed::Feed;
 use super::name::ChannelName;
 use super::pattern::Pattern;
@@ -215,7 +216,12 @@ pub(crate) struct Properties {
     pub(crate) storage: Option<Arc<Storage>>,
     /// Counts the changes of its settings.
     pub(crate) revision: u32,
-    /// A digest of the user who created it by first use, if its namespace limits the channels per user.
+    /// Whether a request has changed its settings, which an expiry would undo. See [`Channel::can_be_kept`].
+    pub(crate) is_customized: bool,
+    /// `None` unless the channel is becoming durable.
+    pub(crate) conversion: Option<Conversion>,
+    /// A digest of the user who created it by first use, if its namespace limits the channels per user. For a channel from `PUT`, see
+    /// [`Channel::record_durability`].
     pub(crate) creator: Option<NonZeroU64>,
     /// `None` unless the channel is a feed.
     pub(crate) feed: Option<Arc<Feed>>,
@@ -238,6 +244,8 @@ impl Properties {
             shared: false,
             storage: None,
             revision: 0,
+            is_customized: false,
+            conversion: None,
             creator: None,
             feed: None,
         }
@@ -280,6 +288,9 @@ impl Channel {
             shared,
             storage,
             revision: _,
+            // Only a channel with a name has these two.
+            is_customized: _,
+            conversion: _,
             creator,
             feed,
         } = &**self;
@@ -291,11 +302,22 @@ impl Channel {
 
     /// Whether both are revisions of one channel. An id alone does not show that, because ids are reused.
     pub(crate) fn is_same_channel(&self, other: &Channel) -> bool {
-        let key = |channel: &Channel| channel.storage.as_ref().map(|storage| storage.key);
-        let fixed = |channel: &Channel| {
-            (channel.token, channel.pattern, channel.history.is_some(), channel.shared, channel.creator)
-        };
-        self.name == other.name && fixed(self) == fixed(other) && key(self) == key(other) && self.feed == other.feed
+        let store = |channel: &Channel| (channel.history.is_some(), channel.storage_key(), channel.conversion);
+        self.has_same_identity(other) && store(self) == store(other)
+    }
+
+    /// Whether both have the same values of all that not even a conversion changes.
+    pub(super) fn has_same_identity(&self, other: &Channel) -> bool {
+        let fixed = |channel: &Channel| (channel.token, channel.pattern, channel.shared, channel.creator);
+        self.name == other.name && fixed(self) == fixed(other) && self.feed == other.feed
+    }
+
+    /// The key of its data on disk, which a channel also has while its history is being copied there.
+    pub(crate) fn storage_key(&self) -> Option<u64> {
+        match self.conversion {
+            Some(Conversion::Copying(key)) => Some(key.get()),
+            _ => self.storage.as_ref().map(|storage| storage.key),
+        }
     }
 
     /// Whether both have the same `presence` and `presenceState`.
@@ -327,15 +349,25 @@ impl Channel {
         self.timeout_ms
     }
 
-    /// Whether an enabled webhook keeps the channel from expiring. An abandoned stream must always expire, and no later publish can
-    /// create a channel without a name again.
+    /// Whether what an expiry would silently undo, such as a scoped token, keeps the channel. An abandoned stream must always expire,
+    /// and no later publish can create a channel without a name again.
+    pub(crate) fn can_be_kept(&self) -> bool {
+        self.name.is_some() && !self.closable
+    }
+
+    /// Whether an enabled webhook keeps the channel from expiring. A queue stays only while its webhook has tasks.
     pub(crate) fn can_be_kept_by_webhooks(&self) -> bool {
-        self.name.is_some() && self.pattern == Pattern::PubSub && !self.closable
+        self.can_be_kept() && self.pattern == Pattern::PubSub
     }
 
     /// Whether a shard is the primary of its history. Otherwise every shard writes to the store itself.
     pub(crate) fn has_primary(&self) -> bool {
         !self.is_durable() && !self.shared
+    }
+
+    /// Whether publishers send their batches to a primary.
+    pub(crate) fn appends_at_primary(&self) -> bool {
+        self.has_primary() && self.conversion.is_none()
     }
 
     /// Whether messages can arrive that no publisher on this cluster has sent to it.

@@ -31,10 +31,14 @@ impl Comparison {
     }
 
     /// A feed never differs, because it is created with settings of its own. Nor does a shared channel, which follows its
-    /// namespace. A channel that the namespace converts is compared as it will be afterwards.
+    /// namespace. A channel that can be converted is compared as it will be afterwards.
     pub(crate) fn difference(&self, channel: &Channel) -> Difference {
-        if let Some(on_use) = self.on_use.as_ref().filter(|new| new.is_durable_history() && channel.is_convertible()) {
-            return self.difference(&channel.converted(on_use));
+        if self.namespace.converts() && channel.can_be_converted() {
+            let mut difference = self.difference(&channel.converted(&self.namespace));
+            if !channel.follows_durability() && channel.conversion.is_none() {
+                difference.fields.insert(0, "durable");
+            }
+            return difference;
         }
         if channel.feed.is_some() || (channel.shared && self.namespace.shared) {
             return Difference::default();

@@ -2,7 +2,7 @@
 
 pub(crate) mod catalogue;
 pub(crate) mod channel;
-mod conversion;
+pub(crate) mod conversion;
 #[expect(clippy::disallowed_methods, reason = "only shared channels have definitions")]
 pub(crate) mod definition;
 pub(crate) mod durable_names;

@@ -61,7 +61,7 @@ impl From<StorageError> for PublishError {
 }
 
 impl PublishError {
-    /// The channel is about to become durable, or just has. The message is not stored, and a retry reaches the new channel.
+    /// The channel is about to become durable, or just has. The message is not stored, and a retry reaches the disk.
     pub(crate) const CONVERTING: Self = PublishError::Storage(StorageError::Unavailable);
 
     /// Whether a queue that refuses several tasks with this error may accept some of them alone.

@@ -396,11 +396,16 @@ impl PartialSettings {
                 "The field \"closable\" needs a history. Set \"history\" or \"durable\", or {remedy}."
             ));
         }
-        let default_timeout = if is_durable { None } else { outlasting(base_timeout_ms(namespace), history) };
+        let default_timeout = if is_durable { None } else { default_timeout_ms(namespace, history) };
         channel.timeout_ms = timeout_ms.unwrap_or(default_timeout);
         channel.history = history;
         Ok(channel)
     }
+}
+
+/// The default timeout of a channel in memory.
+pub(super) fn default_timeout_ms(namespace: Option<&PartialSettings>, history: Option<Retention>) -> Option<u64> {
+    outlasting(base_timeout_ms(namespace), history)
 }
 
 /// The default timeout of a channel in memory whose history does not last longer.
@@ -494,6 +499,14 @@ impl PartialSettings {
         let (token, creator, feed) = (old.token, old.creator, old.feed.clone());
         let properties = Properties { token, storage, revision, creator, feed, ..Arc::unwrap_or_clone(new.properties) };
         Ok(Channel { name, ..properties.into() })
+    }
+
+    /// After [`PartialSettings::update`] has made `new` from `old`: whether the channel must no longer expire, because that would undo the
+    /// request. One that has a `timeout`, or takes the settings of the namespace, asks for an expiry.
+    pub(crate) fn customizes(&self, new: &Channel, old: &Channel, inherits: bool) -> bool {
+        let has_changes = old.is_customized || *self != Self::default();
+        let can_expire = new.timeout_ms.is_some() && !new.shared;
+        has_changes && !inherits && self.timeout_ms.is_none() && can_expire && new.can_be_kept()
     }
 
     /// After [`PartialSettings::update`] has made `new` from `old`: raises a timeout that nobody has set to the `ttl` that is given.

@@ -69,7 +69,7 @@ fn a_channel_from_first_use_follows_every_edit_of_its_namespace() {
             let is_converted = setting.name == "durable" && before == PLAIN;
             assert_eq!(difference.fields.contains(&setting.name), !is_converted, "from {before} to {after}");
             let new = match difference.needs_recreation {
-                _ if is_converted => old.converted(&on_use(&namespace)),
+                _ if is_converted => old.converted(&namespace),
                 true => PartialSettings::default().replacement(&old, &namespace).unwrap(),
                 false => PartialSettings::default().update(&old, Some(&namespace)).unwrap(),
             };

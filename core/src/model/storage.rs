@@ -214,7 +214,7 @@ pub(crate) enum StorageError {
     EngineFull,
     /// The engine is nearly full, and the publisher's account has used its share of the rest.
     EngineShareUsed,
-    /// The engine may have stored the messages.
+    /// The engine, or a history that has since moved to the disk, may have stored the messages.
     Unconfirmed,
 }
 
@@ -271,7 +271,7 @@ impl StorageError {
                 "the engine is near its maxmemory, and this user or address has used its share; nothing was written"
             }
             StorageError::Unconfirmed => {
-                "the engine did not confirm the messages, which may or may not have been published"
+                "the store did not confirm the messages, which may or may not have been published"
             }
             StorageError::Refused(Refusal::Closed) => "the stream is closed",
             StorageError::Refused(Refusal::QueueFull) => {

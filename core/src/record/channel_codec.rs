@@ -17,8 +17,9 @@ use super::versions::{
 use crate::auth::admission::TokenHash;
 use crate::auth::channel_pattern::ChannelPattern;
 use crate::base::id::ChannelId;
-use crate::base::versions::{ESCAPES_SINCE, FORMAT_7_SINCE};
+use crate::base::versions::{COPYING_SINCE, CUSTOMIZED_SINCE, ESCAPES_SINCE, FORMAT_7_SINCE};
 use crate::model::channel::{Channel, ChannelText, Properties, QueueFeatures, QueueSettings, Retention, Slow, Storage};
+use crate::model::conversion::Conversion;
 use crate::model::feed::{Events, Feed, FeedKey, PATTERNS_MAX};
 use crate::model::name::ChannelName;
 use crate::model::pattern::Pattern;
@@ -51,6 +52,8 @@ impl Channel {
             shared,
             storage,
             revision: _,
+            is_customized,
+            conversion,
             creator,
             feed,
         } = &**self;
@@ -65,6 +68,8 @@ impl Channel {
             (self.has_lease_limits(), LEASE_LIMITS_SINCE),
             (self.has_escape(), ESCAPES_SINCE),
             (self.queue_features().is_some_and(QueueFeatures::needs_format_7), FORMAT_7_SINCE),
+            (*is_customized, CUSTOMIZED_SINCE),
+            (conversion.is_some(), COPYING_SINCE),
         ];
         requirements.into_iter().filter(|(is_used, _)| *is_used).map(|(_, since)| since).fold(pattern.since(), u8::max)
     }
@@ -227,6 +232,18 @@ pub(crate) fn read_feed(reader: &mut Reader, channel: &mut Channel) -> Option<()
     Some(())
 }
 
+/// Writes the stage of a conversion, which needs version 14. No storage key is 0.
+pub(crate) fn put_conversion(out: &mut BytesMut, conversion: Conversion) {
+    out.put_u64_le(match conversion {
+        Conversion::Sealed => 0,
+        Conversion::Copying(key) => key.get(),
+    });
+}
+
+pub(crate) fn read_conversion(reader: &mut Reader) -> Option<Conversion> {
+    Some(NonZeroU64::new(reader.u64()?).map_or(Conversion::Sealed, Conversion::Copying))
+}
+
 // The bits that say which optional parts `put_whole` has written.
 const HAS_STORAGE_SETTINGS: u8 = 1;
 const HAS_FEED: u8 = 2;
@@ -234,7 +251,11 @@ const HAS_FEED: u8 = 2;
 const HAS_PRESENCE_STATE: u8 = 4;
 /// Set for a shared channel. The bit is the whole setting.
 const IS_SHARED: u8 = 8;
-const KNOWN_PARTS: u8 = HAS_STORAGE_SETTINGS | HAS_FEED | HAS_PRESENCE_STATE | IS_SHARED;
+/// The bit is the whole setting.
+const IS_CUSTOMIZED: u8 = 16;
+const HAS_CONVERSION: u8 = 32;
+const KNOWN_PARTS: u8 =
+    HAS_STORAGE_SETTINGS | HAS_FEED | HAS_PRESENCE_STATE | IS_SHARED | IS_CUSTOMIZED | HAS_CONVERSION;
 
 /// Writes all parts, for entries that only version 7 can read.
 pub(crate) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
@@ -253,13 +274,17 @@ pub(crate) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
         shared,
         storage: _,
         revision: _,
+        is_customized,
+        conversion,
         creator: _,
         feed,
     } = &**channel;
     let parts = u8::from(channel.has_storage_settings()) * HAS_STORAGE_SETTINGS
         + u8::from(feed.is_some()) * HAS_FEED
         + u8::from(*presence_state) * HAS_PRESENCE_STATE
-        + u8::from(*shared) * IS_SHARED;
+        + u8::from(*shared) * IS_SHARED
+        + u8::from(*is_customized) * IS_CUSTOMIZED
+        + u8::from(conversion.is_some()) * HAS_CONVERSION;
     out.put_slice(&[base_version(channel), parts]);
     put_channel(out, id, channel);
     put_attributes(out, channel);
@@ -269,6 +294,9 @@ pub(crate) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
     put_revision(out, channel);
     if let Some(feed) = feed {
         put_feed(out, feed);
+    }
+    if let Some(conversion) = conversion {
+        put_conversion(out, *conversion);
     }
 }
 
@@ -285,6 +313,10 @@ pub(crate) fn read_whole(reader: &mut Reader) -> Option<(ChannelId, Channel)> {
     read_revision(reader, &mut channel)?;
     if parts & HAS_FEED != 0 {
         read_feed(reader, &mut channel)?;
+    }
+    channel.is_customized = parts & IS_CUSTOMIZED != 0;
+    if parts & HAS_CONVERSION != 0 {
+        channel.conversion = Some(read_conversion(reader)?);
     }
     Some((id, channel))
 }

@@ -324,10 +324,9 @@ impl Namespaces {
         Some((namespace.on_use.clone()?, namespace.max_channels))
     }
 
-    /// The namespaces in which first use creates a durable history, each with that channel.
-    pub(crate) fn durable_histories(&self) -> impl Iterator<Item = (&str, &Channel)> {
-        let on_use = self.iter().filter_map(|(name, namespace)| Some((name, namespace.on_use.as_ref()?)));
-        on_use.filter(|(_, channel)| channel.is_durable_history())
+    /// The namespaces that make their channels in memory durable.
+    pub(crate) fn durable_histories(&self) -> impl Iterator<Item = &str> {
+        self.iter().filter(|(_, namespace)| namespace.settings.converts()).map(|(name, _)| name)
     }
 
     /// Why a name has no channel.

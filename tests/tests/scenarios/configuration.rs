@@ -137,7 +137,10 @@ fn an_edited_namespace_is_reported_at_startup_and_applied_by_update() {
         let plain = project.read("wrs.toml") + "\n[namespaces.ledger]\npattern = 'pub-sub'\nhistory = true\n";
         project.write("wrs.toml", &plain);
         let server = project.start();
-        project.run(&server, &["create", "pub-sub", "--name", "ledger:a"]).unwrap();
+        let authorization = format!("Bearer {}", project.read("secrets/api-token").trim());
+        let put =
+            server.send("PUT", "/channels/ledger:a", &[("Authorization", &authorization)], r#"{"durable":false}"#);
+        assert_eq!(put.status, 201);
         project.run(&server, &["pub", "ledger:used", "lost"]).unwrap();
         drop(server);
 

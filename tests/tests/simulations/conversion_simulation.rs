@@ -6,7 +6,7 @@ use wrs_tests::sim::cluster::{conversions, replay};
 
 #[test]
 #[ignore = "long: scripts/test-long"]
-fn no_receipt_comes_from_memory_once_the_nodes_agree() {
+fn a_conversion_loses_and_repeats_nothing() {
     let runs = replay::run_in_parallel(&replay::seeds(0..8, 0..80), conversions::run);
-    assert!(runs.iter().sum::<usize>() > 0 || runs.len() == 1, "no subscriber was asked to reconnect");
+    assert!(runs.iter().sum::<usize>() > 0 || runs.len() < 3, "no subscriber has stayed connected");
 }

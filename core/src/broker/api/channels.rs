@@ -6,12 +6,14 @@ use std::time::Duration;
 use crate::auth::grant::Denied;
 use crate::base::id::ChannelId;
 use crate::broker::bus::interface::Tag;
-use crate::broker::bus::outcomes::{Unsupported, Warning};
+use crate::broker::bus::outcomes::{CreateError, Unsupported, Warning};
+use crate::broker::channels::conversions;
 use crate::broker::channels::define::Wanted;
 use crate::broker::channels::delete::Deletion;
 use crate::broker::channels::open::{self, Opener};
 use crate::broker::{Broker, store};
 use crate::context::Cx;
+use crate::model::catalogue::Command;
 use crate::model::channel::Channel;
 use crate::model::name::ChannelName;
 use crate::model::settings::PartialSettings;
@@ -56,6 +58,16 @@ impl Broker {
         inherits: bool,
     ) -> Result<Vec<Warning>, Unsupported> {
         store::check_update(&self.settings.namespaces, channel, given, inherits)
+    }
+
+    /// The command that starts the conversion of a channel to a durable one. [`Broker::open`] then waits for its end.
+    pub(crate) fn seal_command(
+        &mut self,
+        cx: &mut Cx,
+        id: ChannelId,
+        channel: &Channel,
+    ) -> Result<Command, CreateError> {
+        conversions::seal(&self.shared.bus(cx), id, channel)
     }
 
     /// Checks that a channel can have scoped tokens.

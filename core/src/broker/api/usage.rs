@@ -3,10 +3,12 @@
 
 use crate::base::id::ChannelId;
 use crate::broker::Broker;
-use crate::broker::bus::interface::Key;
+use crate::broker::bus::control::Proposer;
+use crate::broker::bus::interface::{Key, Tag};
 use crate::broker::directory::usage;
 use crate::broker::store;
 use crate::context::Cx;
+use crate::model::catalogue::Command;
 
 impl Broker {
     /// A request has used a channel without publishing to it or reading its history.
@@ -33,6 +35,16 @@ impl Broker {
         let bus = &mut self.shared.bus(cx);
         usage::record_read(bus, channel);
         bus.end_request(channel, key);
+    }
+
+    /// Proposes a change that keeps a channel from expiring, and keeps the channel until every node has applied it. The channel must not
+    /// be [fenced](Broker::is_fenced). `Notification::Changed` follows.
+    pub(crate) fn propose_keeping(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId, command: Command) {
+        let bus = &mut self.shared.bus(cx);
+        let key = Key::of(bus.next_client());
+        usage::record(bus, channel);
+        bus.begin_request(channel, key);
+        self.requests.control.propose(bus, Proposer::Keeping(tag, channel, key), command, None);
     }
 
     /// Whether a channel may be about to be deleted as unused, or must be converted. A request to its name must then wait in

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::interface::{ControlRequest, Notification, Tag};
+use super::interface::{ControlRequest, Key, Notification, Tag};
 use super::reservations::{Reservations, Resource};
 use super::shard_lists::ShardLists;
 use super::{Bus, Deferred};
@@ -51,8 +51,12 @@ pub(in crate::broker) enum Proposer {
     FirstUse(ChannelName, Option<IpAddr>),
     /// On shard 0: an entry differs from its namespace.
     EntryUpdate,
-    /// On shard 0: the pass that makes channels durable.
+    /// On shard 0: the pass that seals channels for their conversion.
     Conversion,
+    /// The attempt to copy a sealed channel to this storage key.
+    Copy(ChannelId, u64),
+    /// Like `Adapter`, for a change that keeps a channel from expiring. The request with this key does so meanwhile.
+    Keeping(Tag, ChannelId, Key),
     /// On shard 0: one proposal for all shards that create this name.
     Shared(ChannelName),
     /// On shard 0: a shard's creation of a token or of a channel without a name.

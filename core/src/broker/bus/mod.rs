@@ -102,6 +102,7 @@ pub(super) enum Timer {
     Recounts,
     NamespaceCheck,
     Conversions,
+    Copies,
     MessageRates,
     Feeds,
     Wildcards,

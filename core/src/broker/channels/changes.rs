@@ -17,7 +17,8 @@ use crate::webhook::{Hook, HookChange, HookId};
 /// The deletion of a channel of the catalogue, unless it is among `wanted`, which is sorted by id.
 pub(in crate::broker) fn deletion(wanted: &[(ChannelId, Channel)], id: ChannelId, old: &Channel) -> Option<Command> {
     let new = wanted.binary_search_by_key(&id, |(id, _)| *id).ok().and_then(|at| wanted.get(at));
-    new.is_none_or(|(_, new)| !new.is_same_channel(old)).then_some(Command::Delete { id, why: Removal::Deleted })
+    let is_gone = new.is_none_or(|(_, new)| !new.is_same_channel(old) && !old.may_become(new));
+    is_gone.then_some(Command::Delete { id, why: Removal::Deleted })
 }
 
 /// The change that gives the catalogue this channel, unless it has it.
@@ -26,6 +27,7 @@ pub(in crate::broker) fn creation_or_update(catalogue: &Catalogue, id: ChannelId
         Some(old) if *old == channel => None,
         // Deleting it would delete its data and close its clients.
         Some(old) if old.is_same_channel(&channel) => Some(Command::update(id, old, channel)),
+        Some(old) if old.may_become(&channel) => Some(Command::convert(id, old, channel)),
         _ => Some(Command::create(id, channel)),
     }
 }
@@ -102,8 +104,10 @@ pub(in crate::broker) fn report(bus: &mut Bus, command: &Command, outcome: Outco
             let counter = if timed_out { Counter::ChannelsTimedOut } else { Counter::ChannelsDeleted };
             (counter, 1, Event::ChannelDeleted { channel: *id, timed_out })
         }
-        (Command::Convert { old, id, .. }, Outcome::Noted) => {
-            (Counter::ChannelsConverted, 1, Event::ChannelConverted { channel: *old, replacement: *id })
+        (Command::Convert { id, channel, .. } | Command::Replace { id, channel, .. }, Outcome::Noted)
+            if channel.is_durable() =>
+        {
+            (Counter::ChannelsConverted, 1, Event::ChannelConverted { channel: *id })
         }
         (Command::Update { id, .. }, Outcome::Noted) => return bus.report(Event::ChannelUpdated { channel: *id }),
         (Command::Reset, _) => {

@@ -1,27 +1,30 @@
 //! Converts in-memory channels to durable ones in the background, after their namespace has got `durable = true`.
 //! A channel that awaits this is [due](crate::broker::bus::durable_namespaces). A *pass* visits all channels of those namespaces.
 //!
-//! One log entry replaces a channel with a durable one, and moves its webhooks and tokens. A failure therefore leaves each channel
-//! either converted or due, and a new pass needs no record of the previous one. The pass runs on shard 0 of the oldest live node.
+//! The pass only *seals* each channel, and its owner then copies it (`copies`). A failure leaves a channel converted, sealed or due, so a
+//! new pass needs no record of the previous one. The pass runs on shard 0 of the oldest live node.
 
 use std::time::Duration;
 
 use crate::base::allowance::next_iteration;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
+use crate::base::versions::COPYING_SINCE;
 use crate::broker::bus::control::{ControlRequests, Proposer};
 use crate::broker::bus::outcomes::CreateError;
 use crate::broker::bus::{Bus, Timer};
-use crate::broker::store;
 use crate::model::catalogue::{Command, Outcome};
+use crate::model::channel::Channel;
+use crate::model::conversion::Conversion;
 use crate::model::name::ChannelName;
 
-/// The most channels that one iteration examines, and the most conversions of a pass that await their outcome.
+/// The most channels that one iteration examines. The pass also waits while this many are sealed, because a request to a sealed channel waits
+/// behind them.
 const STEP_CHANNELS: usize = 256;
-/// The pause before the pass starts again after a conversion has failed, or had to wait.
+/// The pause before the pass starts again after a proposal has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The time that a webhook gets for the last confirmed messages in memory, after the delay of its batches.
-const DELIVERY_TIME: Duration = Duration::from_secs(2);
+/// How often a pass that waits looks at the number of sealed channels.
+const WAIT_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Conversions {
@@ -29,38 +32,29 @@ pub(in crate::broker) struct Conversions {
     remaining: Vec<String>,
     /// The last channel that was examined in the namespace in progress.
     after: Option<ChannelName>,
-    /// Whether the pass has left out a channel that had to wait.
-    is_incomplete: bool,
     paused_until: Time,
     proposals: usize,
     timer: Option<Time>,
 }
 
-/// What to do about a channel that is due.
-pub(super) enum Step {
-    Propose(Command),
-    /// Its webhooks may still be sending the messages in memory. A later pass converts it.
-    Wait,
-    Refuse(CreateError),
-}
-
-/// `None` if the channel is not due.
-pub(super) fn next_step(bus: &mut Bus, old: ChannelId) -> Option<Step> {
-    let (mut channel, due_since) = bus.common.durable_namespaces.replacement(bus.catalogue.channel(old)?)?;
-    if !store::is_available(bus, &channel) {
-        return Some(Step::Refuse(CreateError::NeedsDataDir));
+/// The command that starts the conversion of a channel that [can be converted](Channel::can_be_converted).
+pub(in crate::broker) fn seal(bus: &Bus, id: ChannelId, channel: &Channel) -> Result<Command, CreateError> {
+    if !bus.members().have_data_dirs(bus.config) {
+        return Err(CreateError::NeedsDataDir);
+    }
+    if !bus.all_support(COPYING_SINCE) {
+        return Err(CreateError::TooNew);
     }
     if !bus.common.durable_namespaces.is_agreed() {
-        return Some(Step::Refuse(CreateError::Unavailable));
+        return Err(CreateError::Unavailable);
     }
-    let delay_ms = bus.catalogue.hooks().of(old).map(|(_, hook)| hook.batch.map_or(0, |batch| batch.delay_ms)).max();
-    if delay_ms.is_some_and(|millis| bus.now < due_since + Duration::from_millis(millis) + DELIVERY_TIME) {
-        return Some(Step::Wait);
-    }
-    // With the same id, peer messages about the history in memory that are still in flight would reach the durable one.
-    let id = ChannelId::from_bits(bus.env.random.bits128(), bus.config.id_length);
-    channel.draw_storage_key(&mut bus.env.random);
-    Some(Step::Propose(Command::Convert { old, id, channel }))
+    Ok(Command::convert(id, channel, channel.at_stage(Conversion::Sealed)))
+}
+
+/// `None` unless the channel is due, and not sealed yet.
+pub(super) fn seal_if_due(bus: &Bus, id: ChannelId) -> Option<Result<Command, CreateError>> {
+    let channel = bus.catalogue.channel(id).filter(|channel| channel.conversion.is_none())?;
+    bus.is_conversion_due(id).then(|| seal(bus, id, channel))
 }
 
 impl Conversions {
@@ -72,13 +66,13 @@ impl Conversions {
             && bus.members().live_sessions().next() == Some(bus.node_session());
         let names = bus.common.durable_namespaces.names().filter(|name| runs && bus.catalogue.namespace_len(name) > 0);
         self.remaining = names.map(str::to_owned).collect();
-        (self.after, self.is_incomplete) = (None, false);
+        self.after = None;
         self.set_timer(bus);
     }
 
     /// The creation may have been proposed before the namespace became durable.
     pub(in crate::broker) fn on_channel_created(&mut self, bus: &mut Bus, id: ChannelId) {
-        if bus.is_conversion_due(id) {
+        if bus.is_conversion_due(id) && !bus.catalogue.is_converting(id) {
             self.restart(bus);
         }
     }
@@ -95,6 +89,10 @@ impl Conversions {
     pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus, control: &mut ControlRequests) {
         self.timer = None;
         let (catalogue, count) = (bus.catalogue, bus.scaled(STEP_CHANNELS));
+        if catalogue.converting().len() >= count {
+            self.paused_until = bus.now + WAIT_INTERVAL;
+            return self.set_timer(bus);
+        }
         let Some(namespace) = self.remaining.last() else { return };
         let channels: Vec<_> = catalogue.names(Some(namespace), self.after.as_ref()).take(count).collect();
         self.after = channels.last().filter(|_| channels.len() == count).map(|(name, _)| (*name).clone());
@@ -102,19 +100,11 @@ impl Conversions {
             self.remaining.pop();
         }
         for (_, id) in channels {
-            match next_step(bus, id) {
-                Some(Step::Propose(command)) => {
-                    self.proposals += 1;
-                    control.propose(bus, Proposer::Conversion, command, None);
-                }
-                Some(Step::Wait) => self.is_incomplete = true,
-                // Only a change of the members can remove an obstacle, and that starts a new pass.
-                Some(Step::Refuse(_)) | None => {}
+            // Only a change of the members can remove an obstacle, and that starts a new pass.
+            if let Some(Ok(command)) = seal_if_due(bus, id) {
+                self.proposals += 1;
+                control.propose(bus, Proposer::Conversion, command, None);
             }
-        }
-        if self.remaining.is_empty() && self.is_incomplete {
-            self.paused_until = bus.now + RETRY_DELAY;
-            self.restart(bus);
         }
         self.set_timer(bus);
     }

@@ -3,6 +3,7 @@
 pub(super) mod acknowledgements;
 pub(super) mod changes;
 pub(super) mod conversions;
+pub(super) mod copies;
 pub(crate) mod define;
 pub(crate) mod delete;
 pub(super) mod expiry;

@@ -1,7 +1,7 @@
 //! *Opens* a channel name for a client: finds out whether its channel exists, and creates it on first use.
 //!
 //! A name needs this if its *entry* in the catalogue is absent, is not yet confirmed by all nodes, or is *fenced* because it may be about
-//! to expire. An entry that must be converted to a durable channel counts as absent, and is converted instead of being created.
+//! to expire. An entry that must be converted to a durable channel is sealed, and then waits like a fenced one.
 //!
 //! A shard opens each name once, however many clients wait for it. Every client is notified exactly once, and in bounded steps.
 //! That takes at most [`WAIT_MAX`], except for the subscriptions of a multiplexed connection, which are *patient*. Thousands of those can
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::conversions::{self, Step};
+use super::conversions;
 use crate::auth::account::Account;
 use crate::auth::grant::Denied;
 use crate::base::allowance::{Allowance, next_iteration};
@@ -323,7 +323,7 @@ impl Openings {
         }
     }
 
-    /// The channel with this name has no fence any more, or is deleted.
+    /// The channel with this name has no fence any more, is converted, or is deleted.
     pub(in crate::broker) fn on_unfenced(&mut self, name: &ChannelName) {
         if self.pending.get(name).is_some_and(|pending| pending.stage == Stage::Fenced) {
             self.queue(name);
@@ -420,9 +420,10 @@ impl Openings {
                     false => self.ask_store(bus, name, false),
                 }
             }
-            _ if let Some(step) = entry.and_then(|id| conversions::next_step(bus, id)) => {
-                self.convert(bus, control, name, step)
-            }
+            _ if let Some(seal) = entry.and_then(|id| conversions::seal_if_due(bus, id)) => match seal {
+                Ok(command) => self.seal(bus, control, name, command),
+                Err(error) => self.finish(&name, Err(error)),
+            },
             InStore::Unknown | InStore::Absent => self.propose(bus, control, namespaces, name, true),
             InStore::Settled { .. } => self.propose(bus, control, namespaces, name, false),
         }
@@ -499,26 +500,22 @@ impl Openings {
     }
 
     /// A conversion needs no right to create, and counts towards no quota.
-    fn convert(&mut self, bus: &mut Bus, control: &mut ControlRequests, name: ChannelName, step: Step) {
+    fn seal(&mut self, bus: &mut Bus, control: &mut ControlRequests, name: ChannelName, command: Command) {
         let Some(pending) = self.pending.get_mut(&name) else { return };
-        match step {
-            Step::Propose(command) => {
-                pending.stage = Stage::Proposed;
-                pending.attempts += 1;
-                self.proposals += 1;
-                control.propose(bus, Proposer::FirstUse(name, None), command, None);
-            }
-            Step::Wait => pending.stage = Stage::Fenced,
-            Step::Refuse(error) => self.finish(&name, Err(error)),
-        }
+        pending.stage = Stage::Proposed;
+        pending.attempts += 1;
+        self.proposals += 1;
+        control.propose(bus, Proposer::FirstUse(name, None), command, None);
     }
 
     /// Continues with the entry of a name, or waits for its confirmation or the end of its fence. Returns false if there is none, or
-    /// if it must be converted first.
+    /// if it must be sealed for its conversion first.
     fn follow_catalogue(&mut self, bus: &Bus, name: &ChannelName, entry: Option<ChannelId>) -> bool {
         let Some(id) = entry else { return false };
         match (bus.catalogue.unconfirmed(id), self.pending.get_mut(name)) {
-            (_, Some(pending)) if bus.common.fences.contains(id) => pending.stage = Stage::Fenced,
+            (_, Some(pending)) if bus.common.fences.contains(id) || bus.catalogue.is_converting(id) => {
+                pending.stage = Stage::Fenced
+            }
             (Some(number), Some(pending)) => {
                 pending.stage = Stage::Unconfirmed(number, id);
                 self.unconfirmed.insert((number, pending.serial), name.clone());

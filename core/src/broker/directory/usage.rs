@@ -191,7 +191,17 @@ pub(in crate::broker) fn last_use(bus: &Bus, channel: ChannelId) -> Option<Time>
     if bus.catalogue.is_kept_by_webhooks(channel) {
         return Some(bus.now);
     }
-    bus.router.table.last_use(channel).map(|known| with_unreported_uses(bus, channel, known))
+    if bus.catalogue.is(channel, |channel| channel.is_customized) {
+        return Some(bus.now);
+    }
+    let known = bus.router.table.last_use(channel).map(|known| with_unreported_uses(bus, channel, known));
+    known.max(last_use_by_tokens(bus, channel))
+}
+
+/// A scoped token with a `ttl` uses its channel until it expires.
+fn last_use_by_tokens(bus: &Bus, channel: ChannelId) -> Option<Time> {
+    let until = bus.catalogue.kept_by_tokens_until(channel)?;
+    Some(bus.now - Duration::from_millis(bus.millis().saturating_sub(until)))
 }
 
 /// This shard's subscribers of a channel, and its last use. The creation or a change of the channel counts as one.

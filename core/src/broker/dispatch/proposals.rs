@@ -45,6 +45,11 @@ impl Broker {
                 }
                 Proposer::EntryUpdate => self.changes.entry_updates.on_settled(bus, outcome),
                 Proposer::Conversion => self.changes.conversions.on_settled(bus, outcome),
+                Proposer::Copy(channel, key) => self.changes.copies.on_settled(bus, channel, key, outcome),
+                Proposer::Keeping(tag, channel, key) => {
+                    bus.end_request(channel, key);
+                    bus.notify(tag, Notification::Changed(outcome));
+                }
                 Proposer::Relay(id) => {
                     let response = match outcome {
                         Outcome::Deleted => RelayResponse::Done,

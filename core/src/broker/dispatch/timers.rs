@@ -58,6 +58,12 @@ impl Broker {
 
             Timer::Feeds => self.with_feeds(cx, Feeds::on_timer),
             Timer::Wildcards => self.clients.wildcards.on_timer(bus, &mut self.store),
+            Timer::Copies => self.changes.copies.on_timer(
+                bus,
+                &mut self.requests.control,
+                &mut self.store,
+                &self.settings.namespaces,
+            ),
             Timer::Conversions => self.changes.conversions.on_timer(bus, &mut self.requests.control),
             Timer::NamespaceCheck => self.changes.namespace_check.on_timer(bus, &self.settings.namespaces),
             Timer::Recounts => self.clients.recounts.on_timer(bus),

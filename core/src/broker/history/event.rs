@@ -41,6 +41,8 @@ pub(in crate::broker) enum StoreEvent {
     Sizes(Ticket, Vec<(ChannelId, Size)>),
     /// Whether a channel was empty, and may be deleted.
     Closed(Ticket, ChannelId, bool),
+    /// The result of writing a part of a history to this storage key.
+    Copied(ChannelId, u64, Option<StorageError>),
     /// This shard has started to serve a history that has webhooks or feeds.
     MayDeliver(ChannelId),
     Consumer(ChannelId, ConsumerEvent),

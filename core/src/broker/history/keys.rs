@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use wrs_storage::protocol::{KEY_AGE_MS, KEYS_MAX, NumberedKeys, StrictKeys, Verdict};
+use wrs_storage::protocol::{ImportedKey, ImportedState, KEY_AGE_MS, KEYS_MAX, NumberedKeys, StrictKeys, Verdict};
 
 use super::key_table::KeyTable;
 use super::record_table::RecordTable;
@@ -171,6 +171,17 @@ impl Keys {
     /// The idempotency keys, for a transfer.
     pub(super) fn export(&self) -> Vec<Key> {
         self.key_table().into_iter().flat_map(KeyTable::iter).copied().collect()
+    }
+
+    /// The keys and the records, for the store on disk.
+    pub(crate) fn to_import(&self, now: Time) -> ImportedState {
+        let key = |key: &Key| ImportedKey { digest: key.key, offset: key.offset, age_ms: age_ms(key.since, now) };
+        let records = self.0.iter().flat_map(|tables| tables.records.iter());
+        ImportedState {
+            keys: self.key_table().into_iter().flat_map(KeyTable::iter).map(key).collect(),
+            records: records.map(|entry| (entry.publisher, entry.record.clone())).collect(),
+            ..ImportedState::default()
+        }
     }
 
     /// The records and the eviction times, for a transfer, in parts of at most `part_max` records.

@@ -148,6 +148,15 @@ impl Outgoing {
         Some(batch)
     }
 
+    /// Turns a batch that its primary has not confirmed into a reservation.
+    pub(in crate::broker) fn take_back(&mut self, channel: ChannelId, number: u64) -> Option<NumberedBatch> {
+        let backlog = self.backlogs.get_mut(&channel)?;
+        let at = backlog.batches.binary_search_by_key(&number, |(number, _)| *number).ok()?;
+        let batch = backlog.batches.get_mut(at)?.1.take()?;
+        while backlog.batches.pop_front_if(|(_, batch)| batch.is_none()).is_some() {}
+        Some(NumberedBatch { channel, number, batch })
+    }
+
     /// Returns all unconfirmed batches, in order per channel.
     pub(crate) fn open(&self) -> Vec<(ChannelId, u64)> {
         let backlogs = self.backlogs.sorted().into_iter();

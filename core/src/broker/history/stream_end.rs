@@ -25,6 +25,11 @@ pub(in crate::broker) fn outcome_unknown() -> Cursor {
     Cursor { log_id: LogId::of_bits(1), offset: REFUSED_OFFSET }
 }
 
+/// The confirmation that returns a batch to its publisher's shard, because the history is moving to the disk.
+pub(in crate::broker) fn sealed() -> Cursor {
+    Cursor { log_id: LogId::of_bits(2), offset: REFUSED_OFFSET }
+}
+
 /// What a primary confirms for a new batch once `end` is committed. Closing again without a message gets the first receipt.
 pub(in crate::broker) fn confirmation_after_end(frames: &[u8], end: Cursor) -> Cursor {
     if is_end(frames) { end } else { Cursor { offset: REFUSED_OFFSET, ..end } }

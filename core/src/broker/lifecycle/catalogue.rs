@@ -68,9 +68,14 @@ impl Broker {
         match (command, outcome) {
             (Command::Create { id, channel, .. }, Outcome::Created) => self.on_channel_created(cx, *id, channel),
             (Command::Update { id, .. }, Outcome::Noted) => self.on_channel_updated(cx, *id),
-            (Command::Convert { old, id, channel }, Outcome::Noted) => {
+            (Command::Convert { id, channel, .. }, Outcome::Noted) => match removed {
+                _ if !channel.is_durable() => self.on_channel_sealed(cx, *id),
+                Some(removed) => self.on_channel_replaced(cx, (*id, removed), (*id, channel)),
+                None => self.on_history_moved(cx, *id, channel),
+            },
+            (Command::Replace { old, id, channel }, Outcome::Noted) => {
                 if let Some(removed) = removed {
-                    self.on_channel_converted(cx, (*old, removed), (*id, channel))
+                    self.on_channel_replaced(cx, (*old, removed), (*id, channel))
                 }
             }
             (Command::Delete { id, why }, Outcome::Deleted) => {
@@ -120,6 +125,10 @@ impl Broker {
         if channel.name.is_some() {
             self.session.imports.review(bus, id);
         }
+        // A snapshot can have a channel at any stage.
+        if channel.conversion.is_some() {
+            self.on_channel_sealed(cx, id);
+        }
     }
 
     /// Users, member ids and feeds learn of a subscription when it starts, so the channel's subscribers must reconnect.
@@ -133,7 +142,7 @@ impl Broker {
     }
 
     /// The change counts as a use, so a lower timeout does not delete the channel at once.
-    fn on_channel_updated(&mut self, cx: &mut Cx, id: ChannelId) {
+    pub(super) fn on_channel_updated(&mut self, cx: &mut Cx, id: ChannelId) {
         let bus = &mut self.shared.bus(cx);
         let now = bus.now;
         if let Some(entry) = bus.entry(id) {
@@ -164,6 +173,7 @@ impl Broker {
     /// Every live node has applied the changes up to this number.
     pub(in crate::broker) fn confirm(&mut self, cx: &mut Cx, number: u64) {
         self.shared.catalogue.confirm(number);
+        self.store.release_held(&mut self.shared.bus(cx));
         self.requests.openings.on_confirmed(number);
         self.requests.openings.advance(&mut self.shared.bus(cx), &mut self.requests.control, &self.settings.namespaces);
     }

@@ -1,8 +1,9 @@
-//! Decides whether the channels of durable namespaces are converted, and adjusts this shard to a conversion.
+//! Decides whether the channels of durable namespaces are converted, and adjusts this shard to each stage of a conversion.
 
 use crate::base::id::ChannelId;
-use crate::base::versions::CONVERSIONS_SINCE;
+use crate::base::versions::COPYING_SINCE;
 use crate::broker::Broker;
+use crate::broker::bus::durable_namespaces::DurableNamespaces;
 use crate::context::Cx;
 use crate::model::catalogue::{Removal, RemovedChannel};
 use crate::model::channel::Channel;
@@ -12,13 +13,39 @@ impl Broker {
     pub(in crate::broker) fn review_conversions(&mut self, cx: &mut Cx) {
         let bus = &mut self.shared.bus(cx);
         let has_same_namespaces = self.settings.summaries.have_same_namespaces(bus);
-        let applies = bus.all_support(CONVERSIONS_SINCE) && has_same_namespaces != Some(false);
+        let applies = bus.all_support(COPYING_SINCE) && has_same_namespaces != Some(false);
         let durable = self.settings.namespaces.durable_histories().filter(|_| applies);
-        bus.common.durable_namespaces.replace(durable, has_same_namespaces == Some(true), bus.now);
+        bus.common.durable_namespaces = DurableNamespaces::new(durable, has_same_namespaces == Some(true));
         self.changes.conversions.restart(bus);
+        self.changes.copies.restart(bus);
     }
 
-    pub(super) fn on_channel_converted(
+    /// From now on, this shard holds the channel's new batches until it is durable.
+    pub(super) fn on_channel_sealed(&mut self, cx: &mut Cx, id: ChannelId) {
+        let bus = &mut self.shared.bus(cx);
+        bus.router.table.stop_using_primary(id);
+        self.store.partition_mut().on_control_change(bus);
+        self.changes.copies.on_sealed(bus, id);
+    }
+
+    /// The channel's history is on disk now, with the same cursors, so its clients and webhooks simply continue.
+    pub(super) fn on_history_moved(&mut self, cx: &mut Cx, id: ChannelId, channel: &Channel) {
+        let bus = &mut self.shared.bus(cx);
+        bus.router.table.stop_using_primary(id);
+        self.store.on_history_moved(bus, id);
+        self.clients.readers.repeat_for(bus, id, |key| self.clients.subscriptions.is_granted(key));
+        if let Some(name) = &channel.name {
+            self.clients.wildcards.on_channel_created(bus, &mut self.store, name.namespace());
+            self.requests.openings.on_unfenced(name);
+            self.requests.openings.advance(bus, &mut self.requests.control, &self.settings.namespaces);
+        }
+        self.requests.unused.on_channel_removed(id);
+        self.requests.unused.on_channel_created(bus, id, channel);
+        self.on_channel_updated(cx, id);
+    }
+
+    /// The durable channel does not continue the history of the old one, so the clients start again.
+    pub(super) fn on_channel_replaced(
         &mut self,
         cx: &mut Cx,
         (old, removed): (ChannelId, &RemovedChannel),

@@ -89,7 +89,12 @@ impl Broker {
         expiry::disown(bus, channel);
         unused.on_channel_removed(channel);
         epochs.introductions().on_channel_removed(channel);
-        if bus.common.fences.on_channel_removed(channel) || why == Removal::Converted {
+        // An expiry that is in progress can still delete a converted channel.
+        let stays = why == Removal::Converted && bus.catalogue.get(channel).is_some();
+        if !stays && bus.common.fences.on_channel_removed(channel)
+            || why == Removal::Converted
+            || removed.was_converting
+        {
             publishes.refuse_held(bus, channel, refusal);
             if let Some(name) = &removed.name {
                 openings.on_unfenced(name);

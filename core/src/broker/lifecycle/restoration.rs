@@ -8,7 +8,7 @@ use crate::broker::Broker;
 use crate::broker::channels::changes;
 use crate::context::Cx;
 use crate::control_plane::State;
-use crate::model::catalogue::{Catalogue, Command, Removal};
+use crate::model::catalogue::{Catalogue, Command};
 use crate::model::channel::Channel;
 use crate::model::members::Members;
 use crate::model::storage::StorageCommand;
@@ -110,18 +110,15 @@ impl Broker {
     /// The deletions come first and get a version of their own, because the siblings must see that a replaced webhook was absent.
     fn apply_differences(&mut self, cx: &mut Cx, number: u64, commands: Vec<Command>) {
         let mut commands = commands.into_iter().peekable();
-        while let Some(mut deletion) = commands.next_if(changes::is_deletion) {
-            // A snapshot does not say why a channel is gone. If it was converted, its clients must reconnect.
-            if let Command::Delete { id, why } = &mut deletion
-                && self.shared.bus(cx).is_conversion_due(*id)
-            {
-                *why = Removal::Converted;
-            }
+        while let Some(deletion) = commands.next_if(changes::is_deletion) {
             self.change_catalogue(cx, 0, deletion);
         }
         self.share_catalogue(cx, 0);
         for command in commands {
-            let needs_confirmation = matches!(&command, Command::Create { channel, .. } if !channel.is_basic());
+            let needs_confirmation = matches!(
+                &command,
+                Command::Create { channel, .. } | Command::Convert { channel, .. } if !channel.is_basic()
+            );
             self.change_catalogue(cx, if needs_confirmation { number } else { 0 }, command);
         }
         self.share_catalogue(cx, 0);

@@ -127,7 +127,7 @@ pub(crate) struct ChannelEntry {
     requests: Requests,
     /// At the directory: whether other nodes have been notified of more than one subscriber.
     pub(in crate::broker) reported_several_subscribers: bool,
-    /// See [`Channel::has_primary`].
+    /// See [`Channel::appends_at_primary`].
     pub(super) has_primary: bool,
     /// Whether the entry is in the queue of [`Lingering`](crate::broker::bus::lingering::Lingering).
     pub(in crate::broker) is_lingering: bool,
@@ -419,10 +419,17 @@ impl SubscriptionTable {
         self.find(id).unwrap_or_else(|| {
             let slot = self.open(id, channel.pattern.routing(), FirstHop::for_channel(channel), has_history, since);
             if let Some(entry) = self.at(slot) {
-                entry.has_primary = channel.has_primary();
+                entry.has_primary = channel.appends_at_primary();
             }
             slot
         })
+    }
+
+    /// A channel's batches go to this shard's store from now on.
+    pub(in crate::broker) fn stop_using_primary(&mut self, id: ChannelId) {
+        if let Some(entry) = self.find(id).and_then(|slot| self.at(slot)) {
+            entry.has_primary = false;
+        }
     }
 
     /// Like [`SubscriptionTable::find_or_insert`], for a broadcast channel that is not in the catalogue.

@@ -59,6 +59,11 @@ impl Consumers {
         self.0.get(&channel).is_some_and(|consumed| consumed.since <= ticket)
     }
 
+    /// The request for the offsets of a channel's consumers, unless it has its response.
+    pub(super) fn awaits_offsets(&self, channel: ChannelId) -> Option<Ticket> {
+        self.0.get(&channel).filter(|consumed| !consumed.has_offsets).map(|consumed| consumed.since)
+    }
+
     fn claim(&self, channel: ChannelId) -> Option<Claim> {
         Some(Claim { channel, ticket: self.0.get(&channel)?.since.0 })
     }

@@ -28,6 +28,11 @@ pub(super) fn client(publisher: stored::Publisher) -> ClientId {
     }
 }
 
+pub(super) fn publisher(client: ClientId) -> stored::Publisher {
+    let shard = stored::ShardAddr { session: client.session.0, shard: client.shard.0 };
+    stored::Publisher { shard, serial: client.serial }
+}
+
 pub(super) fn wanted(wanted: Wanted) -> stored::Wanted {
     let Wanted { since, before, limit, newest, follow } = wanted;
     let start = match since {

@@ -8,6 +8,7 @@ use crate::broker::bus::retired::Retired;
 use crate::broker::bus::{Bus, StoreTimer};
 use crate::broker::history::ReportedLogs;
 use crate::broker::history::event::{ConsumerEvent, StoreEvent};
+use crate::broker::history::stream_end::sealed;
 use crate::broker::router::Router;
 use crate::model::catalogue::{Removal, RemovedChannel};
 use crate::model::channel::Channel;
@@ -43,6 +44,7 @@ impl HistoryStore {
         why: Removal,
     ) {
         self.memory.on_channel_removed(bus, id);
+        self.refuse_held(bus, id);
         if let Some(key) = channel.storage_key {
             self.disk.on_channel_removed(bus, key, why);
         }
@@ -94,6 +96,7 @@ impl HistoryStore {
         let paused = bus.router.drop_unconfirmed();
         bus.unthrottle(paused);
         self.backlogs.clear();
+        self.held.clear();
         self.memory.reset(bus, retired);
         self.disk.reset(bus);
         self.redis.reset(bus);
@@ -118,14 +121,21 @@ impl HistoryStore {
         bus: &mut Bus,
         message: LinkMessage,
     ) -> LinkMessageOutcome {
-        let LinkMessage::OffsetReplicated { channel, hook, epoch, .. } = message else {
-            return self.memory.on_link_message(bus, message);
-        };
-        // The replica's acknowledgement has no ticket.
-        if let Some(ticket) = self.consumers.storing(channel, hook)
-            && bus.is_current(epoch)
-        {
-            bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::OffsetStored(hook, ticket)));
+        match message {
+            LinkMessage::Committed { channel, number, end, .. } if end == sealed() => {
+                if let Some(batch) = bus.router.outgoing.take_back(channel, number) {
+                    self.hold(batch);
+                }
+            }
+            // The replica's acknowledgement has no ticket.
+            LinkMessage::OffsetReplicated { channel, hook, epoch, .. } => {
+                if let Some(ticket) = self.consumers.storing(channel, hook)
+                    && bus.is_current(epoch)
+                {
+                    bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::OffsetStored(hook, ticket)));
+                }
+            }
+            message => return self.memory.on_link_message(bus, message),
         }
         LinkMessageOutcome::default()
     }

@@ -10,6 +10,7 @@
 //! | `consumers` | `consume`, `read_next`, `set_offset` | webhooks |
 //! | `feeds` | `backlog`, `confirm`, `occupancy` | feeds |
 //! | `wildcards` | `watch`, `read_latest` | wildcards |
+//! | `copying` | `destination`, `copy_part` | the conversion of a channel to a durable one |
 //! | `lifecycle` | changes of the catalogue and the cluster, peer messages, timers | `broker/lifecycle`, `broker/dispatch` |
 //!
 //! Work queues, backups and recovery exist only on disk, and use [`HistoryStore::partition`].
@@ -17,6 +18,7 @@
 mod channels;
 mod consumers;
 mod convert;
+mod copying;
 mod disk;
 mod feeds;
 mod lifecycle;
@@ -28,6 +30,7 @@ mod wildcards;
 
 pub(super) use channels::*;
 use consumers::Consumers;
+pub(super) use copying::{CopyProgress, Destination};
 use disk::Disk;
 pub(crate) use disk::messages::address;
 pub(super) use feeds::{SourceId, occupancy};
@@ -95,6 +98,8 @@ pub(super) struct HistoryStore {
     consumers: Consumers,
     /// The messages in `memory` that wait for each feed.
     backlogs: BoxedMap<FeedKey, memory::Backlog>,
+    /// The batches that wait until their channel is durable on every node, by their numbers.
+    held: BoxedMap<ChannelId, BoxedMap<u64, NumberedBatch>>,
 }
 
 impl HistoryStore {
@@ -106,6 +111,7 @@ impl HistoryStore {
             redis: Redis::default(),
             consumers: Consumers::default(),
             backlogs: BoxedMap::new(),
+            held: BoxedMap::new(),
         }
     }
 

@@ -24,8 +24,10 @@ use crate::peer_message::{LinkMessage, PageRequest, Put, Ticket, Unicast};
 /// take the same path from [`Router::store`](crate::broker::router::Router::store).
 pub(in crate::broker) fn append(bus: &mut Bus, channel: ChannelId, batch: Batch) -> u64 {
     match Kind::of(bus.catalogue, channel) {
-        Kind::Memory => bus.router.append_at_primary(channel, batch, None, bus.out),
-        Kind::Disk | Kind::Redis => bus.router.append_here(channel, batch, TaskOptions::default()),
+        Kind::Memory if !bus.catalogue.is_converting(channel) => {
+            bus.router.append_at_primary(channel, batch, None, bus.out)
+        }
+        Kind::Memory | Kind::Disk | Kind::Redis => bus.router.append_here(channel, batch, TaskOptions::default()),
     }
 }
 
@@ -182,7 +184,9 @@ impl HistoryStore {
         match Kind::of(bus.catalogue, batch.channel) {
             // The channel is deleted, which ends its publishers. Its id may belong to another channel by now.
             _ if !bus.router.outgoing.is_reserved(&batch) => {}
+            Kind::Memory if bus.catalogue.is_converting(batch.channel) => self.hold(batch),
             Kind::Memory => _ = bus.router.outgoing.release(&batch),
+            Kind::Disk if self.held.contains_key(&batch.channel) => self.hold(batch),
             Kind::Disk => self.disk.append(bus, batch, options),
             Kind::Redis => self.redis.append(bus, batch),
         }

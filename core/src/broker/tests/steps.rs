@@ -277,7 +277,7 @@ fn a_pending_subscription_must_retry_if_its_channel_is_converted() {
     let grant = Grant::configured(old, Permissions::ALL);
     let request = Subscribe { grant, from: FROM, echo: true, pull: false, since: Since::Now, once: false };
     rig.call(|broker, cx| broker.subscribe(cx, ADAPTER, request));
-    rig.change(Command::Convert { old, id, channel: named(Some(Default::default())) });
+    rig.change(Command::Replace { old, id, channel: named(Some(Default::default())) });
     let notifications = rig.notifications();
     assert!(matches!(notifications[..], [Notification::Rejected(Rejection::Unavailable)]), "{notifications:?}");
 }

@@ -139,7 +139,9 @@ impl Management {
         if let Some(feed) = feed {
             settings = make_feed(settings, &name, feed, given.timeout_ms.is_some())?;
         }
-        self.define(io, request, Channel { name: Some(name), ..settings }, given != PartialSettings::default())
+        let mut channel = Channel { name: Some(name), ..settings };
+        channel.record_durability(&given);
+        self.define(io, request, channel, given != PartialSettings::default())
     }
 
     /// Creates a channel without a name.

@@ -29,8 +29,10 @@ use crate::api::{Rendering, Response};
 use crate::auth::tokens::{ScopedToken, ScopedTokenId};
 use crate::base::id::ChannelId;
 use crate::broker::bus::interface::{AdapterId, Description, Key, Notification, Tag};
+use crate::broker::channels::open::Opener;
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::channel::Channel;
+use crate::model::name::ChannelName;
 use crate::settings::Config;
 use crate::telemetry::metrics::CONTENT_TYPE;
 use crate::transport::http1::StreamId;
@@ -61,6 +63,8 @@ enum Pending {
     /// The sizes of the next durable channels.
     Largest(largest::Ranking),
     Update(Box<updates::Update>),
+    /// The channel of an update is being sealed, and must become durable first.
+    Seal(Box<updates::Update>),
     /// The update is committed, and the partition does not have it yet.
     StoreUpdate(ChannelId),
     /// The deletion of the channel that this one replaces.
@@ -121,6 +125,27 @@ impl Management {
         Ok(())
     }
 
+    /// Like [`Management::propose`], for a change that may keep a channel from expiring.
+    fn propose_keeping(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        pending: Pending,
+        (channel, command): (ChannelId, Command),
+    ) -> Result<(), Problem> {
+        if !io.broker.catalogue().is(channel, |channel| channel.can_be_kept() && !channel.shared) {
+            return self.propose(io, stream, pending, command);
+        }
+        check_disk(io.broker)?;
+        io.broker.propose_keeping(&mut io.cx, self.wait(stream, pending), channel, command);
+        Ok(())
+    }
+
+    /// Waits until a name's channel is no longer fenced. An expiry would otherwise undo the change, and a conversion would refuse it.
+    fn await_fence(&mut self, io: &mut Io, stream: StreamId, pending: Pending, name: &ChannelName) {
+        io.broker.open(&mut io.cx, self.wait(stream, pending), name, Opener::NODE.without_creation());
+    }
+
     pub(super) fn metrics(&mut self, io: &mut Io, stream: StreamId) {
         io.broker.measure(&mut io.cx, self.wait(stream, Pending::Metrics), self.host_measures);
     }
@@ -130,7 +155,10 @@ impl Management {
             (_, Outcome::NoLeader) => return self.refuse_change(io, stream),
             (_, Outcome::Unknown) => Err(change_unconfirmed()),
             (_, Outcome::TooNew) => Err(needs_upgrade()),
-            (Pending::Update(update), _) => return self.on_updated(io, stream, update, outcome),
+            (Pending::Seal(update), Outcome::Noted) => return self.continue_update(io, stream, update),
+            (Pending::Update(update) | Pending::Seal(update), _) => {
+                return self.on_updated(io, stream, update, outcome);
+            }
             (Pending::Replace(channel), Outcome::Deleted) => return self.create_replacement(io, stream, channel),
             (Pending::Revoke(revoking), _) => return self.on_revoked(io, stream, revoking, outcome),
             (Pending::LiftRevocation, _) => revocations::lifted(outcome),
@@ -149,11 +177,23 @@ impl Management {
     }
 }
 
+/// The name of a channel that is fenced.
+fn fenced_name(io: &Io, id: ChannelId) -> Option<ChannelName> {
+    io.broker.catalogue().name_of(id).filter(|_| io.broker.is_fenced(id)).cloned()
+}
+
 impl Adapter for Management {
     fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
         let Some((stream, pending)) = self.pending.remove(&key) else { return };
         match (notification, pending) {
             (Notification::Changed(outcome), pending) => self.on_changed(io, stream, pending, outcome),
+            (Notification::Opened(Err(error)), _) => io.respond(stream, Err(error.into())),
+            (Notification::Opened(Ok(_)), Pending::Update(update)) => self.continue_update(io, stream, update),
+            (Notification::Opened(Ok(_)), Pending::CreateToken { channel, token, secret }) => {
+                if let Err(problem) = self.propose_token(io, stream, channel, token, secret) {
+                    io.respond(stream, Err(problem));
+                }
+            }
             (Notification::EngineUnconfirmed, _) => io.respond(stream, Err(Problem::revocation_unconfirmed())),
             (Notification::NotDefined(error), _) => io.respond(stream, Err(error.into())),
             (Notification::Defined(report), Pending::Create(new)) => self.on_defined(io, stream, new, *report),
@@ -239,6 +279,7 @@ impl Adapter for Management {
                 }
                 Pending::Create(_)
                 | Pending::Update(_)
+                | Pending::Seal(_)
                 | Pending::StoreUpdate(_)
                 | Pending::Replace(_)
                 | Pending::Delete { .. }

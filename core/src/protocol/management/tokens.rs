@@ -2,7 +2,7 @@
 
 use ::http::StatusCode;
 
-use super::{Management, Pending};
+use super::{Management, Pending, fenced_name};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::api::{CreateScopedToken, RETRY_AFTER, Response};
@@ -13,6 +13,7 @@ use crate::base::id::ChannelId;
 use crate::model::catalogue::{Command, Outcome};
 use crate::protocol::io::Io;
 use crate::protocol::request::{HttpRequest, authorize, channel, check_disk};
+use crate::transport::http1::StreamId;
 
 /// Managing tokens and settings requires the channel's own token or the API token.
 pub(super) fn authorize_manager(io: &mut Io, request: &HttpRequest, id: ChannelId) -> Result<(), Problem> {
@@ -49,12 +50,24 @@ impl Management {
             permissions,
             until,
         };
-        self.propose(
-            io,
-            request.stream,
-            Pending::CreateToken { channel, token, secret },
-            Command::Admit { channel, scoped_token: token, at },
-        )
+        self.propose_token(io, request.stream, channel, token, secret)
+    }
+
+    pub(super) fn propose_token(
+        &mut self,
+        io: &mut Io,
+        stream: StreamId,
+        channel: ChannelId,
+        token: ScopedToken,
+        secret: String,
+    ) -> Result<(), Problem> {
+        let pending = Pending::CreateToken { channel, token, secret };
+        if let Some(name) = fenced_name(io, channel) {
+            self.await_fence(io, stream, pending, &name);
+            return Ok(());
+        }
+        let command = Command::Admit { channel, scoped_token: token, at: io.broker.millis() };
+        self.propose_keeping(io, stream, pending, (channel, command))
     }
 
     pub(in crate::protocol) fn list_tokens(

@@ -1,18 +1,19 @@
 //! `PATCH /channels/{id}`: changes a channel's settings.
 //!
 //! The cluster commits the next revision. For a durable channel, the response then waits until the partition has it too.
-//! With `recreate`, a channel that cannot get the settings of its namespace is replaced.
+//! With `inherit`, a channel in memory first becomes durable if its namespace is. With `recreate`, a channel that cannot get the settings of its namespace is replaced.
 
 use std::time::Duration;
 
 use ::http::StatusCode;
 
 use super::tokens::authorize_manager;
-use super::{ID, Management, Pending};
+use super::{ID, Management, Pending, fenced_name};
 use crate::api::problem::Problem;
 use crate::api::{self, Patch, RETRY_AFTER};
 use crate::base::error_code::ErrorCode;
 use crate::base::id::ChannelId;
+use crate::base::versions::CUSTOMIZED_SINCE;
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::feed::{Feed, FeedKey};
 use crate::model::settings::{Context, UpdateError};
@@ -77,6 +78,10 @@ impl Management {
     }
 
     fn propose_update(&mut self, io: &mut Io, stream: StreamId, mut update: Box<Update>) -> Result<(), Problem> {
+        if let Some(name) = fenced_name(io, update.id) {
+            self.await_fence(io, stream, Pending::Update(update), &name);
+            return Ok(());
+        }
         let (id, given, old) = (update.id, update.patch.given, channel(io.broker, update.id)?);
         let own = old.name.as_ref().and_then(|name| io.broker.namespaces().get(name.namespace()));
         let namespace = match own {
@@ -86,6 +91,15 @@ impl Management {
                 return Err(Problem::bad_request("The field \"inherit\" needs a channel in a configured namespace."));
             }
         };
+        if namespace.is_some_and(|namespace| namespace.converts()) && old.can_be_converted() {
+            // A conversion cannot be undone, so the rest of the request must be valid.
+            let converted = namespace.map(|namespace| old.converted(namespace));
+            converted.map(|converted| given.update(&converted, namespace)).transpose()?;
+            let old = old.clone();
+            let command = io.broker.seal_command(&mut io.cx, id, &old)?;
+            update.attempts += 1;
+            return self.propose(io, stream, Pending::Seal(update), command);
+        }
         let mut new = match (given.update(old, namespace), namespace) {
             // A new feed would lose its position in each source.
             (Err(UpdateError::Fixed(_)), Some(namespace)) if update.patch.recreates && old.feed.is_none() => {
@@ -95,22 +109,27 @@ impl Management {
             (new, _) => new?,
         };
         given.raise_timeout(&mut new, old, own.map(|namespace| &namespace.settings));
-        if new.differences(old, usize::MAX).is_empty() {
+        new.is_customized =
+            given.customizes(&new, old, update.patch.inherits) && io.broker.members().all_support(CUSTOMIZED_SINCE);
+        if new.differences(old, usize::MAX).is_empty() && new.is_customized == old.is_customized {
             self.store_update(io, stream, id);
             return Ok(());
         }
         update.attempts += 1;
         let command = Command::update(id, old, new);
-        self.propose(io, stream, Pending::Update(update), command)
+        self.propose_keeping(io, stream, Pending::Update(update), (id, command))
+    }
+
+    pub(super) fn continue_update(&mut self, io: &mut Io, stream: StreamId, update: Box<Update>) {
+        if let Err(problem) = self.propose_update(io, stream, update) {
+            io.respond(stream, Err(problem));
+        }
     }
 
     pub(super) fn on_updated(&mut self, io: &mut Io, stream: StreamId, update: Box<Update>, outcome: Outcome) {
         let problem = match outcome {
             Outcome::Noted => return self.store_update(io, stream, update.id),
-            Outcome::Taken if update.attempts < ATTEMPTS_MAX => match self.propose_update(io, stream, update) {
-                Ok(()) => return,
-                Err(problem) => problem,
-            },
+            Outcome::Taken if update.attempts < ATTEMPTS_MAX => return self.continue_update(io, stream, update),
             Outcome::Taken => {
                 Problem::unavailable("Other requests keep changing this channel. Retry later.", RETRY_AFTER)
             }

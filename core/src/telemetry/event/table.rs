@@ -76,8 +76,10 @@ events! {
     Debug "channel-created" ChannelCreated { channel: ChannelId, pattern: Pattern }
     /// A channel's settings were changed.
     Debug "channel-updated" ChannelUpdated { channel: ChannelId }
-    /// A durable channel has replaced one in memory, because its namespace has become durable.
-    Debug "channel-converted" ChannelConverted { channel: ChannelId, replacement: ChannelId }
+    /// A channel in memory has become durable, because its namespace has.
+    Debug "channel-converted" ChannelConverted { channel: ChannelId }
+    /// The history of a channel could not be copied to disk. Its requests get 503 until a later attempt succeeds.
+    Warn "conversion-failed" ConversionFailed { channel: ChannelId, reason: String }
     /// A channel was deleted, by a request or by its timeout.
     Debug "channel-deleted" ChannelDeleted { channel: ChannelId, timed_out: bool }
     /// All channels were deleted.

@@ -1,8 +1,9 @@
 //! A namespace becomes durable node by node, while its rooms are in use and a node fails.
 //!
-//! Nothing is converted before the last node has the new file. From then on, each confirmed message survives the loss of all
-//! processes and reaches its room's webhook. Subscribers reconnect, and resume with a gap. Tokens still work, idle rooms are
-//! converted too, and a channel that was created explicitly stays as it is.
+//! Nothing is converted before the last node has the new file. Each confirmed message is then stored once and under its cursor, whether
+//! it was published before, during or after the conversion, and survives the loss of all processes. It reaches its room's subscribers,
+//! webhook and feed in order and without a gap. Without a failure, nobody is disconnected or gets a message twice. Tokens and idempotency
+//! keys still work, idle rooms are converted too, and a channel that must stay in memory does.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -23,9 +24,9 @@ const BUSY_ROOMS: usize = 4;
 const IDLE_ROOMS: usize = 40;
 const PUBLISHES: u64 = 40;
 const PATIENCE: u64 = 15 * SECOND;
-/// A healthy node has learned of another's reload after this time.
-const REPORT_TIME_MAX: u64 = 300 * MILLI;
 const EXPLICIT: &str = "/channels/room:explicit";
+const FEED: &str = "/channels/feed:all";
+const KEY: &str = "Idempotency-Key: old\r\n";
 
 fn namespaces(is_durable: bool) -> Value {
     json!({"room": {"pattern": "pub-sub", "history": {"ttl": "1h"}, "timeout": "1d", "durable": is_durable}})
@@ -35,40 +36,75 @@ struct Room {
     name: String,
     /// A scoped token from before the conversion.
     token: String,
-    /// The cursor of the only message from before the edit.
-    cursor: String,
+    /// The cursor before the messages that the webhook gets.
+    start: String,
+    /// The cursor of the next message, which has an idempotency key.
+    keyed: Value,
+}
+
+/// A message's cursor and its text.
+type Message = (String, String);
+
+fn message(row: &Value) -> Message {
+    (text(&row["cursor"]), text(&row["data"]))
+}
+
+/// Permitted by docs/webhooks.md#retries and docs/feeds.md: a delivery can be repeated after a failure.
+fn without_repeats(messages: impl Iterator<Item = Message>, has_failed: bool) -> Vec<Message> {
+    let mut first_ones = Vec::new();
+    for message in messages {
+        if !has_failed || !first_ones.contains(&message) {
+            first_ones.push(message);
+        }
+    }
+    first_ones
 }
 
 impl Room {
     async fn create(stage: &Stage, number: usize) -> Check<Self> {
         let name = format!("room:{number}");
         let path = format!("POST /channels/{name}");
-        stage.call(&format!("{path}/messages"), "before the webhook").await?;
+        if number == 0 {
+            stage.call(&format!("PUT /channels/{name}"), "{}").await?;
+        }
+        let start = text(&stage.call(&format!("{path}/messages"), "before the webhook").await?["data"]["cursor"]);
         let webhook = json!({"url": format!("http://backend.example/{name}"), "verify": false});
         stage.call(&format!("{path}/hooks"), &webhook.to_string()).await?;
         let token = text(&stage.call(&format!("{path}/tokens"), r#"{"may":["receive","send"]}"#).await?["token"]);
-        let cursor = text(&stage.call(&format!("{path}/messages"), "old").await?["data"]["cursor"]);
-        Ok(Room { name, token, cursor })
+        let mut room = Room { name, token, start, keyed: Value::Null };
+        room.keyed = room.publish_keyed(stage).await?;
+        Ok(room)
+    }
+
+    async fn publish_keyed(&self, stage: &Stage) -> Check<Value> {
+        let request = http_request(&format!("POST /channels/{}/messages", self.name), &self.token, KEY, "old");
+        let mut response = stage.exchange(stage.any_server(), request).response(PATIENCE).await;
+        ensure!(response.status == 200, "a publish with a key got {response:?}");
+        Ok(response.body["data"]["cursor"].take())
     }
 
     fn subscribe<'a>(&self, stage: &'a Stage, transport: Transport) -> Subscription<'a> {
-        Subscription::start(stage, stage.any_server(), transport, &self.name, API_TOKEN, Some(&self.cursor))
+        Subscription::start(stage, stage.any_server(), transport, &self.name, API_TOKEN, Some(&self.start))
     }
 
-    /// `confirmed` are the messages that must be on disk. `calls` are the bodies that its webhook has got.
-    async fn check(&self, stage: &Stage, confirmed: &[String], calls: &[Value]) -> Check {
-        let Room { name, token, cursor } = self;
-        let read = http_request(&format!("GET /channels/{name}/messages?since={cursor}&wait=0"), token, "", "");
-        let response = stage.exchange(stage.any_server(), read).response(PATIENCE).await;
-        ensure!(response.status == 200 && response.body["resume"] == "gap", "{name} resumes with {response:?}");
-        let stored: Vec<_> = response.body["data"].as_array().unwrap().iter().map(|row| text(&row["data"])).collect();
-        ensure!(confirmed.iter().all(|message| stored.contains(message)), "{name} has {stored:?} of {confirmed:?}");
+    /// Reads the messages after `start`.
+    async fn stored(&self, stage: &Stage) -> Check<Vec<Message>> {
+        let Room { name, token, start, .. } = self;
+        let line = format!("GET /channels/{name}/messages?since={start}&wait=0&limit=1000");
+        let response = stage.exchange(stage.any_server(), http_request(&line, token, "", "")).response(PATIENCE).await;
+        ensure!(response.status == 200 && response.body["resume"] == "exact", "{name} resumes with {response:?}");
+        Ok(response.body["data"].as_array().unwrap().iter().map(message).collect())
+    }
 
-        let last_gap = calls.iter().rposition(|call| call["type"] == "gap").ok_or(format!("{name} has no gap"))?;
-        let mut delivered: Vec<_> = calls[last_gap + 1..].iter().map(|call| text(&call["data"]["data"])).collect();
-        // Permitted by docs/webhooks.md#retries: a request can be repeated after a failure.
-        delivered.dedup();
+    /// Checks what the webhook and the feed have got.
+    fn check_consumers(&self, stored: &[Message], calls: &[Value], records: &[Value], has_failed: bool) -> Check {
+        let name = &self.name;
+        let delivered = without_repeats(calls.iter().map(|call| message(&call["data"])), has_failed);
         ensure!(delivered == stored, "the webhook of {name} got {calls:?} for {stored:?}");
+        let own = records.iter().filter(|record| record["source"]["channel"] == *name);
+        let own = own.map(|record| (text(&record["source"]["cursor"]), text(&record["data"])));
+        let copied = without_repeats(own.filter(|(cursor, _)| *cursor != self.start), has_failed);
+        ensure!(copied == stored, "the feed has {copied:?} of {name}, which has {stored:?}");
         Ok(())
     }
 }
@@ -107,70 +143,75 @@ async fn heal(stage: &Stage) -> Check {
 async fn count_durable(stage: &Stage) -> Check<usize> {
     let listed = stage.call("GET /channels?limit=1000", "").await?;
     let channels = listed["data"].as_array().unwrap();
-    ensure!(channels.len() == BUSY_ROOMS + IDLE_ROOMS + 1, "a channel is missing in {listed}");
-    Ok(channels.iter().filter(|channel| channel["durable"] == true).count())
+    ensure!(channels.len() == BUSY_ROOMS + IDLE_ROOMS + 2, "a channel is missing in {listed}");
+    Ok(channels.iter().filter(|channel| channel["durable"] == true && channel["feed"].is_null()).count())
 }
 
-/// Reloads the `last` node, publishes, and may fail a node. Returns the messages of each room that must be on disk.
-async fn race(stage: &Stage, rooms: &[Room], last: usize) -> Check<Vec<Vec<String>>> {
-    let failure = stage.pick(&[None, Some(Failure::Kill), Some(Failure::Kill), Some(Failure::Isolate)]);
-    let (victim, fails_at) = (stage.any_server(), stage.below(PUBLISHES / 2));
-    let spread = stage.pick(&[MILLI / 4, 2 * MILLI, 30 * MILLI]);
-    let reloaded = stage.now();
-    let (mut sent, mut is_reported) = (Vec::new(), true);
+/// Reloads the `last` node, publishes, and may fail a node. Returns the texts that each room must have.
+async fn race(stage: &Stage, rooms: &[Room], last: usize, failure: Option<Failure>) -> Check<Vec<Vec<String>>> {
+    let (victim, fails_at) = (stage.any_server(), stage.below(PUBLISHES));
+    let spread = stage.pick(&[MILLI / 4, 2 * MILLI, 10 * MILLI, 30 * MILLI]);
+    // Its messages have no receipts, so it keeps publishing while its room is sealed.
+    let plain = stage.websocket(&format!("/channels/{}/connect", rooms[0].name), &rooms[0].token).await?;
+    let (mut sent, mut expected) = (Vec::new(), vec![vec!["old".to_owned()]; rooms.len()]);
     reload(stage, last, true);
     for number in 0..PUBLISHES {
         if let Some(failure) = failure.filter(|_| number == fails_at) {
-            is_reported = stage.now() >= reloaded + REPORT_TIME_MAX;
             stage.fail(victim, failure, 0);
         }
-        let (node, room, message) = (stage.any_server(), stage.below(rooms.len() as u64) as usize, format!("{number}"));
-        // Permitted by docs/spec/cluster.md#when-a-namespace-becomes-durable: a node confirms from memory until it knows that all agree.
-        let must_last = node == last || is_reported && stage.now() >= reloaded + REPORT_TIME_MAX;
-        let line = format!("POST /channels/{}/messages", rooms[room].name);
-        sent.push((
-            stage.exchange(node, http_request(&line, &rooms[room].token, "", &message)),
-            room,
-            message,
-            must_last,
-        ));
+        plain.send_text(&format!("plain {number}"));
+        expected[0].extend(failure.is_none().then(|| format!("plain {number}")));
+        let (room, text) = (stage.below(rooms.len() as u64) as usize, number.to_string());
+        let request = match number % 4 {
+            0 => {
+                let batch = json!({"messages": [{"channels": [rooms[room].name, "room:idle:1"], "data": text}]});
+                http_request("POST /messages", API_TOKEN, "", &batch.to_string())
+            }
+            _ => http_request(&format!("POST /channels/{}/messages", rooms[room].name), &rooms[room].token, "", &text),
+        };
+        sent.push((stage.exchange(stage.any_server(), request), room, text));
         stage.sleep(stage.below(spread)).await;
     }
-    let mut confirmed = vec![Vec::new(); rooms.len()];
-    for (exchange, room, message, must_last) in sent {
+    for (exchange, room, text) in sent {
         let response = exchange.response(PATIENCE).await;
-        // Permitted by docs/spec/cluster.md#when-a-namespace-becomes-durable: a request in progress gets 503.
+        let is_confirmed = response.status == 200 && response.body["failed"].as_u64().unwrap_or(0) == 0;
+        // Permitted by docs/spec/cluster.md#when-a-namespace-becomes-durable: a request in progress can get 503 or 504.
         ensure!(response.status == 200 || response.has_failed(), "a publish got {response:?}");
-        confirmed[room].extend((must_last && response.status == 200).then_some(message));
+        expected[room].extend(is_confirmed.then_some(text));
     }
-    Ok(confirmed)
+    Ok(expected)
 }
 
-/// Returns whether the conversion has closed it. A failed node can close it first.
-async fn check_end(stage: &Stage, mut subscription: Subscription<'_>) -> Check<bool> {
-    loop {
-        if let Err(code) = subscription.next(stage.now() + PATIENCE).await {
-            ensure!(matches!(code, 1012 | 503 | ABORTED), "a subscriber was ended with {code}");
-            return Ok(code == 1012);
+/// Checks that a subscriber has got the `stored` messages. Returns whether it is still connected, which only a failed node prevents.
+async fn check_received(stage: &Stage, mut subscription: Subscription<'_>, stored: &[Message]) -> Check<bool> {
+    for expected in stored {
+        match subscription.next(stage.now() + PATIENCE).await {
+            Ok(frame) => ensure!(message(&frame) == *expected, "a subscriber got {frame} instead of {expected:?}"),
+            Err(code) => {
+                ensure!(matches!(code, 1012 | 503 | ABORTED), "a subscriber was ended with {code}");
+                return Ok(false);
+            }
         }
     }
+    Ok(true)
 }
 
 async fn edit_namespace(stage: &Stage, calls: &Calls, is_previous_version: bool) -> Check<usize> {
+    let feed = json!({"pattern": "pub-sub", "durable": stage.below(2) == 0, "history": {"size": 10_000, "ttl": "1h"}, "feed": {"channels": ["room:*"]}});
+    stage.call(&format!("PUT {FEED}"), &feed.to_string()).await?;
     let mut rooms = Vec::new();
     for number in 0..BUSY_ROOMS {
         rooms.push(Room::create(stage, number).await?);
     }
     let idle = Vec::from_iter((0..IDLE_ROOMS).map(|number| format!("room:idle:{number}")));
     stage.call("POST /messages", &json!({"messages": [{"channels": idle, "data": "old"}]}).to_string()).await?;
-    stage.call(&format!("PUT {EXPLICIT}"), "{}").await?;
-    let explicit = stage.call(&format!("GET {EXPLICIT}"), "").await?["data"]["id"].take();
+    stage.call(&format!("PUT {EXPLICIT}"), r#"{"durable":false}"#).await?;
     let mut subscriptions = Vec::new();
-    for room in &rooms {
+    for (number, room) in rooms.iter().enumerate() {
         for transport in [Transport::Multiplexed, Transport::Socket, Transport::Events, Transport::Lines] {
             let mut subscription = room.subscribe(stage, transport);
             subscription.next(stage.now() + PATIENCE).await.map_err(|code| format!("{transport:?} got {code}"))?;
-            subscriptions.push(subscription);
+            subscriptions.push((number, subscription));
         }
     }
 
@@ -189,16 +230,41 @@ async fn edit_namespace(stage: &Stage, calls: &Calls, is_previous_version: bool)
         return Ok(0);
     }
 
-    let confirmed = race(stage, &rooms, last).await?;
+    // A single node that fails before the conversion loses what it has in memory.
+    let failure = stage.pick(&[None, None, Some(Failure::Kill), Some(Failure::Kill), Some(Failure::Isolate)]);
+    let failure = failure.filter(|_| nodes > 1);
+    let expected = race(stage, &rooms, last, failure).await?;
     heal(stage).await?;
     stage.sleep(10 * SECOND).await;
     let durable = count_durable(stage).await?;
     ensure!(durable == BUSY_ROOMS + IDLE_ROOMS, "{durable} channels are durable");
-    let mut closed = 0;
-    for subscription in subscriptions {
-        closed += usize::from(check_end(stage, subscription).await?);
+
+    let mut stored = Vec::new();
+    for (room, expected) in rooms.iter().zip(expected) {
+        ensure!(room.publish_keyed(stage).await? == room.keyed, "{} has forgotten a key", room.name);
+        stage.call(&format!("POST /channels/{}/messages", room.name), "last").await?;
+        let messages = room.stored(stage).await?;
+        let count = |wanted: &String| messages.iter().filter(|(_, text)| text == wanted).count();
+        let is_complete = expected.iter().chain(messages.iter().map(|(_, text)| text)).all(|text| count(text) == 1);
+        ensure!(is_complete, "{} has {messages:?} for {expected:?}", room.name);
+        let plain = messages.iter().filter_map(|(_, text)| text.strip_prefix("plain ")?.parse::<u64>().ok());
+        ensure!(plain.is_sorted(), "{} has reordered {messages:?}", room.name);
+        stored.push(messages);
+    }
+    stage.sleep(10 * SECOND).await;
+    let mut connected = 0;
+    for (room, subscription) in subscriptions {
+        let is_connected = check_received(stage, subscription, &stored[room]).await?;
+        ensure!(is_connected || failure.is_some(), "a subscriber of room {room} has stopped without a failure");
+        connected += usize::from(is_connected);
+    }
+    let records = stage.call(&format!("GET {FEED}/messages?since=all&limit=1000"), "").await?["data"].take();
+    for (room, stored) in rooms.iter().zip(&stored) {
+        let calls = calls.borrow().get(&room.name).cloned().unwrap_or_default();
+        room.check_consumers(stored, &calls, records.as_array().unwrap(), failure.is_some())?;
     }
 
+    calls.borrow_mut().clear();
     for node in 0..nodes {
         stage.fail(node, Failure::Kill, 0);
     }
@@ -208,15 +274,36 @@ async fn edit_namespace(stage: &Stage, calls: &Calls, is_previous_version: bool)
     }
     stage.sleep(10 * SECOND).await;
     ensure!(count_durable(stage).await? == durable, "a room was converted back");
-    ensure!(stage.call(&format!("GET {EXPLICIT}"), "").await?["data"]["id"] == explicit, "{EXPLICIT} was replaced");
-    for (room, confirmed) in rooms.iter().zip(confirmed) {
-        let calls = calls.borrow().get(&room.name).cloned().unwrap_or_default();
-        room.check(stage, &confirmed, &calls).await?;
+    ensure!(calls.borrow().is_empty(), "webhooks have repeated {:?}", calls.borrow());
+    for (room, stored) in rooms.iter().zip(stored) {
+        ensure!(room.stored(stage).await? == stored, "{} has not survived a restart", room.name);
     }
-    Ok(closed)
+    Ok(connected)
 }
 
-/// Runs one seed. Returns the number of subscribers that were closed with 1012.
+/// A single node is killed as soon as it has confirmed a message under the edited file.
+async fn kill_after_receipt(stage: &Stage) -> Check<usize> {
+    stage.call("POST /channels/room:0/messages", "old").await?;
+    let idle = Vec::from_iter((0..IDLE_ROOMS).map(|number| format!("room:-{number}")));
+    stage.call("POST /messages", &json!({"messages": [{"channels": idle, "data": "old"}]}).to_string()).await?;
+    reload(stage, 0, true);
+    stage.call("POST /channels/room:0/messages", "new").await?;
+    stage.fail(0, Failure::Kill, 0);
+    heal(stage).await?;
+    stage.sleep(10 * SECOND).await;
+    let page = stage.call("GET /channels/room:0/messages?since=all&wait=0", "").await?;
+    let stored = Vec::from_iter(page["data"].as_array().unwrap().iter().map(|row| text(&row["data"])));
+    ensure!(stored == ["old", "new"], "the room has {stored:?}");
+    // The others were at any stage of their conversion.
+    let listed = stage.call("GET /channels?limit=1000", "").await?;
+    ensure!(
+        listed["data"].as_array().unwrap().iter().all(|room| room["durable"] == true),
+        "not all of {listed} are durable"
+    );
+    Ok(0)
+}
+
+/// Runs one seed. Returns the number of subscribers that have stayed connected.
 ///
 /// # Errors
 /// Describes the first invariant that was violated.
@@ -226,11 +313,14 @@ pub fn run(seed: u64) -> Result<usize, String> {
     let is_previous_version = seed % 8 == 3;
     let world = match is_previous_version {
         true => start_distant_nodes(3, &variables, 0, wrs_core::unstable::settings::PROTOCOL_MIN, seed)?,
-        false => start_nodes(if seed % 8 == 2 { 1 } else { 3 }, &variables, seed)?,
+        false => start_nodes(if seed % 4 == 2 { 1 } else { 3 }, &variables, seed)?,
     };
     let (stage, calls) = (Stage::new(Box::new(world), Random::new(seed).branch(11)), Calls::default());
     let mut scheduler = Scheduler::new(&stage);
     scheduler.spawn(serve_webhooks(&stage, &calls));
-    let result = scheduler.finish(edit_namespace(&stage, &calls, is_previous_version));
+    let result = match seed % 8 {
+        6 => scheduler.finish(kill_after_receipt(&stage)),
+        _ => scheduler.finish(edit_namespace(&stage, &calls, is_previous_version)),
+    };
     result.map_err(|reason| stage.describe_failure(seed, &reason))
 }

@@ -1,6 +1,6 @@
-//! Webhooks are added to rooms just as those expire, on any node.
+//! Rooms get a webhook, a scoped token or changed settings just as they expire, on any node.
 //!
-//! A webhook that was confirmed keeps its room. After its deletion, the room lasts for one more timeout, and then expires.
+//! Once it is confirmed, each of these keeps its room. After its removal, the room lasts for one more timeout, and then expires.
 
 use std::cell::Cell;
 
@@ -11,38 +11,48 @@ use crate::sim::shared::differential::settings;
 use crate::sim::stage::{Check, Scheduler, Stage, ensure, text};
 use crate::sim::{MILLI, Random, SECOND};
 
-const ROOMS: u64 = 24;
+const ROOMS: u64 = 48;
 const TIMEOUT: u64 = SECOND;
 
 async fn status(stage: &Stage, path: &str) -> Check<u16> {
     Ok(stage.request(&format!("GET {path}"), "").await?.0)
 }
 
-/// Counts the webhooks that were in time in `kept`.
+/// Counts the requests that were in time in `kept`.
 async fn race(stage: &Stage, number: u64, kept: &Cell<u64>) -> Check {
     stage.sleep(number * 200 * MILLI).await;
     let room = format!("/channels/room:{number}");
     let cursor = stage.call(&format!("POST {room}/messages"), "a").await?["data"]["cursor"].take();
     stage.sleep(TIMEOUT - 10 * MILLI + stage.below(25 * MILLI)).await;
     // With a cursor, the request does not read the history, which would be a use.
-    let webhook = json!({"url": "http://backend.example/", "verify": false, "since": cursor});
-    let (code, created) = stage.request(&format!("POST {room}/hooks"), &webhook.to_string()).await?;
+    let (line, body) = match number % 3 {
+        0 => {
+            (format!("POST {room}/hooks"), json!({"url": "http://backend.example/", "verify": false, "since": cursor}))
+        }
+        1 => (format!("POST {room}/tokens"), json!({"may": ["receive"], "ttl": "1h"})),
+        _ => (format!("PATCH {room}"), json!({"clientLimit": 3})),
+    };
+    let (code, created) = stage.request(&line, &body.to_string()).await?;
     stage.sleep(3 * TIMEOUT + stage.below(TIMEOUT)).await;
-    if code != 201 {
+    if code >= 300 {
         // Permitted by docs/spec/expiry.md#webhooks: a request that is too late gets 404.
         ensure!(code == 404 && status(stage, &room).await? == 404, "{room} exists after {code}: {created}");
         return Ok(());
     }
     kept.set(kept.get() + 1);
-    stage.call(&format!("DELETE {room}/hooks/{}", text(&created["id"])), "").await?;
+    match number % 3 {
+        0 => stage.call(&format!("DELETE {room}/hooks/{}", text(&created["id"])), "").await?,
+        1 => stage.call(&format!("DELETE {room}/tokens/{}", text(&created["id"])), "").await?,
+        _ => stage.call(&line, r#"{"inherit":true}"#).await?,
+    };
     stage.sleep(TIMEOUT / 2).await;
-    ensure!(status(stage, &room).await? == 200, "{room} has expired too soon after its webhook");
+    ensure!(status(stage, &room).await? == 200, "{room} has expired too soon after {line} was undone");
     stage.sleep(2 * TIMEOUT).await;
-    ensure!(status(stage, &room).await? == 404, "{room} does not expire without its webhook");
+    ensure!(status(stage, &room).await? == 404, "{room} does not expire after {line} was undone");
     Ok(())
 }
 
-/// Runs one seed. Returns how many webhooks were in time, and how many were too late.
+/// Runs one seed. Returns how many requests were in time, and how many were too late.
 ///
 /// # Errors
 /// Describes the first invariant that was violated.

@@ -5,8 +5,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use wrs_core::access::Reload;
 use wrs_core::config::Config;
+use wrs_tests::kit::client::Response;
 
 use super::app::{API_TOKEN, App, STEP, body};
+use super::webhook_options::status;
 
 const MESSAGES: &str = "/channels/room:a/messages";
 const CONVERTED: &str = "wrs_channels_converted_total";
@@ -24,14 +26,29 @@ fn in_memory() -> Value {
 
 /// No time passes, so the pass has not converted anything yet.
 fn make_durable(app: &mut App) {
-    let namespaces = json!({"room": {"pattern": "pub-sub", "durable": true}}).to_string();
+    edit(app, json!({"pattern": "pub-sub", "durable": true}));
+}
+
+fn edit(app: &mut App, room: Value) {
+    let namespaces = json!({ "room": room }).to_string();
     app.node.reload(&Reload::namespaces(Ok(namespaces.as_bytes()), &Config::default()));
 }
 
-fn stored(app: &mut App) -> Vec<Value> {
-    assert_eq!(app.manage("GET", "/channels/room:a", "")["durable"], true);
-    let messages = app.manage("GET", &format!("{MESSAGES}?since=all&wait=0"), "");
+/// A request that may wait for a conversion.
+fn call(app: &mut App, method: &str, target: &str, headers: &str, text: &str) -> Response {
+    let conn = app.send(method, target, API_TOKEN, headers, text);
+    app.wait(10 * STEP);
+    app.node.response(conn).expect("the conversion has ended")
+}
+
+fn data(messages: &Value) -> Vec<Value> {
     messages.as_array().unwrap().iter().map(|message| message["data"].clone()).collect()
+}
+
+fn stored(app: &mut App) -> Vec<Value> {
+    app.wait(10 * STEP);
+    assert_eq!(app.manage("GET", "/channels/room:a", "")["durable"], true);
+    data(&app.manage("GET", &format!("{MESSAGES}?since=all&wait=0&limit=1000"), ""))
 }
 
 #[test]
@@ -40,8 +57,8 @@ fn a_request_converts_its_channel_before_its_receipt() {
     for (target, text) in [(MESSAGES, "new"), ("/messages", batch)] {
         let mut app = start(in_memory(), &["WRS_DATA_DIR=data"]);
         make_durable(&mut app);
-        app.manage("POST", target, text);
-        assert_eq!(stored(&mut app), ["new"], "{target}");
+        assert_eq!(call(&mut app, "POST", target, "", text).status, 200);
+        assert_eq!(stored(&mut app), ["old", "new"], "{target}");
         app.wait(5 * STEP);
         assert_eq!(app.metric(CONVERTED), 1);
         assert!(!app.node.log.contains(&"namespace-channels-differ"));
@@ -49,84 +66,210 @@ fn a_request_converts_its_channel_before_its_receipt() {
 }
 
 #[test]
-fn a_subscriber_gets_no_receipt_from_memory_and_reconnects() {
-    for history in [true, false] {
-        let mut app = start(json!({"pattern": "pub-sub", "history": history}), &["WRS_DATA_DIR=data"]);
-        let mut socket = app.socket("/connect?channels=room:a", API_TOKEN);
+fn the_id_and_every_message_stay_as_they_are() {
+    let room = json!({"pattern": "pub-sub", "history": {"size": 2_500}});
+    let mut app = start(room.clone(), &["WRS_DATA_DIR=data"]);
+    // These take three parts, and the oldest have left the history.
+    for first in [0, 1_000, 2_000] {
+        let message = |number: u32| json!({"channels": ["room:a"], "data": number, "name": "n", "user": "ada"});
+        app.manage(
+            "POST",
+            "/messages",
+            &json!({"messages": Vec::from_iter((first..first + 1_000).map(message))}).to_string(),
+        );
         app.wait(STEP);
-        app.frames(&mut socket);
-        make_durable(&mut app);
-        let mut frames = app.call(&mut socket, &json!({"op": "publish", "id": 1, "channel": "room:a", "data": "new"}));
-        app.wait(5 * STEP);
-        frames.extend(app.frames(&mut socket));
-        assert!(frames.iter().all(|frame| frame["event"] == "error" && frame["status"] == 503), "{frames:?}");
-        assert_eq!((app.close_code(&socket), stored(&mut app)), (Some(1012), Vec::new()));
     }
+    let read = |app: &mut App| {
+        let (mut pages, mut since) = (vec![app.manage("GET", "/channels/room:a", "")["id"].take()], "all".to_owned());
+        for _ in 0..3 {
+            let page = body(&app.request("GET", &format!("{MESSAGES}?since={since}&limit=1000"), API_TOKEN, "", ""));
+            since = page["cursor"].as_str().unwrap().to_owned();
+            pages.push(page);
+        }
+        pages
+    };
+    let before = read(&mut app);
+    assert_eq!(before[3]["data"][499]["data"], "2999");
+    edit(&mut app, json!({"pattern": "pub-sub", "history": room["history"], "durable": true}));
+    app.wait(10 * STEP);
+    assert_eq!((app.metric(CONVERTED), app.metric("wrs_history_bytes")), (1, 0));
+    assert_eq!(read(&mut app), before);
 }
 
 #[test]
-fn a_scoped_token_and_a_feed_continue_on_the_new_channel() {
+fn a_retry_is_not_stored_again() {
+    let numbered = format!("~{:022}.5.0", 1);
+    let mut app = start(in_memory(), &["WRS_DATA_DIR=data"]);
+    let publish = |app: &mut App, key: &str, query: &str| {
+        let target = format!("{MESSAGES}?keys=strict{query}");
+        body(&call(app, "POST", &target, &format!("Idempotency-Key: {key}\r\n"), key))["data"]["cursor"].take()
+    };
+    let cursors = ["order-1", &numbered].map(|key| publish(&mut app, key, ""));
+    make_durable(&mut app);
+    assert_eq!(["order-1", &numbered].map(|key| publish(&mut app, key, "&resent=1000")), cursors);
+    assert_eq!(stored(&mut app), ["old", "order-1", &numbered]);
+}
+
+#[test]
+fn a_key_expires_when_it_would_have_in_memory() {
+    let mut app = start(in_memory(), &["WRS_DATA_DIR=data"]);
+    let publish = |app: &mut App, text| call(app, "POST", MESSAGES, "Idempotency-Key: daily\r\n", text);
+    publish(&mut app, "first");
+    app.node.run_for(Duration::from_secs(280));
+    make_durable(&mut app);
+    publish(&mut app, "repeat");
+    app.node.run_for(Duration::from_secs(30));
+    publish(&mut app, "second");
+    assert_eq!(stored(&mut app), ["old", "first", "second"]);
+}
+
+#[test]
+fn a_subscriber_stays_connected_and_its_receipt_waits_for_the_disk() {
+    let mut app = start(in_memory(), &["WRS_DATA_DIR=data"]);
+    let mut socket = app.socket("/connect?channels=room:a", API_TOKEN);
+    let mut wildcard = app.socket("/connect?channels=room:*", API_TOKEN);
+    app.wait(STEP);
+    app.frames(&mut socket);
+    app.frames(&mut wildcard);
+    make_durable(&mut app);
+    let frames = app.call(&mut socket, &json!({"op": "publish", "id": 1, "channel": "room:a", "data": "early"}));
+    assert_eq!((frames, app.metric(CONVERTED)), (Vec::new(), 0));
+    app.wait(10 * STEP);
+    assert!(app.frames(&mut socket).iter().any(|frame| frame["id"] == 1 && frame["cursor"].is_string()));
+    call(&mut app, "POST", MESSAGES, "", "new");
+    assert_eq!(data(&app.frames(&mut socket).into()), ["new"]);
+    let matched = app.frames(&mut wildcard);
+    assert_eq!(matched.iter().filter(|frame| frame["data"] == "new").count(), 1, "{matched:?}");
+    assert_eq!((app.close_code(&socket), stored(&mut app)), (None, vec![json!("old"), json!("early"), json!("new")]));
+}
+
+#[test]
+fn the_subscribers_of_a_channel_without_a_history_reconnect() {
+    let mut app = start(json!({"pattern": "pub-sub"}), &["WRS_DATA_DIR=data"]);
+    let socket = app.socket("/connect?channels=room:a", API_TOKEN);
+    app.wait(STEP);
+    let id = app.manage("GET", "/channels/room:a", "")["id"].take();
+    make_durable(&mut app);
+    call(&mut app, "POST", MESSAGES, "", "new");
+    assert_eq!((app.close_code(&socket), stored(&mut app)), (Some(1012), vec![json!("new")]));
+    assert_eq!(app.manage("GET", "/channels/room:a", "")["id"], id);
+}
+
+#[test]
+fn a_scoped_token_and_a_feed_continue() {
     let mut app = start(in_memory(), &["WRS_DATA_DIR=data"]);
     app.manage("PUT", "/channels/feed:all", r#"{"pattern":"pub-sub","history":true,"feed":{"channels":["room:*"]}}"#);
     let token =
         body(&app.request("POST", "/channels/room:a/tokens", API_TOKEN, "", r#"{"may":["send"]}"#))["token"].take();
     app.manage("POST", MESSAGES, "not copied yet");
     make_durable(&mut app);
+    app.wait(10 * STEP);
     assert_eq!(app.request("POST", MESSAGES, token.as_str().unwrap(), "", "new").status, 200);
-    assert_eq!(stored(&mut app), ["new"]);
-    app.wait(20 * STEP);
-    let records = app.manage("GET", "/channels/feed:all/messages?since=all", "");
-    let copied = Vec::from_iter(records.as_array().unwrap().iter().map(|record| &record["data"]));
-    assert_eq!(copied, ["not copied yet", "new"]);
+    assert_eq!(stored(&mut app), ["old", "not copied yet", "new"]);
+    assert_eq!(data(&app.manage("GET", "/channels/feed:all/messages?since=all", "")), ["not copied yet", "new"]);
 }
 
 #[test]
-fn a_webhook_gets_its_incomplete_batch_before_the_conversion() {
+fn a_webhook_that_is_behind_gets_each_message_once() {
     let mut app = start(in_memory(), &["WRS_DATA_DIR=data", "WRS_HOOKS=true"]);
-    let webhook = json!({"url": "https://receiver.example/", "verify": false, "batch": {"size": 10, "delay": "3s"}});
-    app.manage("POST", "/channels/room:a/hooks", &webhook.to_string());
+    app.manage("POST", "/channels/room:a/hooks", r#"{"url":"https://receiver.example/","verify":false}"#);
     app.wait(STEP);
-    app.manage("POST", MESSAGES, "confirmed");
+    for text in ["in flight", "waiting"] {
+        app.manage("POST", MESSAGES, text);
+    }
+    app.wait(STEP);
     make_durable(&mut app);
-    let publish = app.send("POST", MESSAGES, API_TOKEN, "", "new");
-    app.wait(Duration::from_secs(4));
-    let call = app.node.calls.pop_back().expect("the batch is sent");
-    assert!(String::from_utf8_lossy(&call.request.bytes.concat()).contains("confirmed"));
-    assert!(app.node.response(publish).is_none());
-    app.wait(Duration::from_secs(3));
-    assert_eq!(app.node.response(publish).map(|response| response.status), Some(200));
-    assert_eq!(stored(&mut app), ["new"]);
+    call(&mut app, "POST", MESSAGES, "", "new");
+    let mut delivered = Vec::new();
+    while let Some(request) = app.node.calls.pop_front() {
+        let event: Value = serde_json::from_slice(&request.request.bytes[1..].concat()).unwrap();
+        delivered.push(event["data"]["data"].clone());
+        app.node.respond(&request, status(204));
+        app.wait(2 * STEP);
+    }
+    assert_eq!(delivered, ["in flight", "waiting", "new"]);
 }
 
 #[test]
-fn a_closed_stream_stays_closed() {
-    let mut app = start(json!({"pattern": "pub-sub", "history": true, "closable": true}), &["WRS_DATA_DIR=data"]);
-    app.manage("POST", "/channels/room:a/close", "");
-    make_durable(&mut app);
-    app.wait(5 * STEP);
-    assert_eq!(app.request("POST", MESSAGES, API_TOKEN, "", "new").status, 409);
-    assert_eq!(app.manage("GET", &format!("{MESSAGES}?since=all"), "")[0]["data"], "old");
-    assert!(app.node.log.contains(&"namespace-channels-differ"));
+fn a_stream_keeps_its_end() {
+    let stream = |is_durable| json!({"pattern": "pub-sub", "history": true, "closable": true, "durable": is_durable});
+    for is_closed in [true, false] {
+        let mut app = start(stream(false), &["WRS_DATA_DIR=data"]);
+        if is_closed {
+            app.manage("POST", "/channels/room:a/close", "");
+        }
+        edit(&mut app, stream(true));
+        assert_eq!(call(&mut app, "POST", MESSAGES, "", "new").status, if is_closed { 409 } else { 200 });
+        assert_eq!(stored(&mut app), ["old", "new"][..if is_closed { 1 } else { 2 }]);
+        assert!(!app.node.log.contains(&"namespace-channels-differ"));
+    }
 }
 
 #[test]
-fn a_waiting_poll_is_told_to_retry() {
+fn a_waiting_poll_gets_the_next_message() {
     let mut app = start(in_memory(), &["WRS_DATA_DIR=data"]);
     let poll = app.send("GET", &format!("{MESSAGES}?since=now&wait=20s"), API_TOKEN, "", "");
     app.wait(STEP);
     make_durable(&mut app);
-    app.wait(5 * STEP);
-    assert_eq!(app.node.response(poll).map(|response| response.status), Some(503));
+    call(&mut app, "POST", MESSAGES, "", "new");
+    assert_eq!(data(&body(&app.node.response(poll).unwrap())["data"]), ["new"]);
 }
 
 #[test]
-fn changed_settings_stay_unless_they_would_delete_messages_sooner() {
-    let mut app = start(in_memory(), &["WRS_DATA_DIR=data"]);
-    app.manage("PATCH", "/channels/room:a", r#"{"clientLimit":3,"history":{"ttl":"30d"}}"#);
+fn chosen_settings_stay_and_the_others_become_those_of_a_durable_channel() {
+    let chosen = r#"{"clientLimit":3,"history":{"ttl":"1m"}}"#;
+    for method in ["PATCH", "PUT"] {
+        let mut app = App::start(&json!({"room": in_memory()}), &["WRS_DATA_DIR=data"]);
+        app.manage("POST", "/channels/room:b/messages", "old");
+        let target = if method == "PUT" { "/channels/room:a" } else { "/channels/room:b" };
+        let token = body(&app.request(method, target, API_TOKEN, "", chosen))["token"].take();
+        make_durable(&mut app);
+        app.wait(10 * STEP);
+        let room = body(&app.request("GET", target, token.as_str().unwrap_or(API_TOKEN), "", ""))["data"].take();
+        assert_eq!((&room["durable"], &room["clientLimit"], &room["timeout"]), (&json!(true), &json!(3), &json!(-1)));
+        assert_eq!([&room["history"]["ttl"], &room["history"]["size"]], [60_000, 1_000_000], "{method}");
+    }
+}
+
+#[test]
+fn a_feed_and_a_channel_that_must_stay_in_memory_are_left_alone() {
+    let mut app = App::start(&json!({"room": in_memory()}), &["WRS_DATA_DIR=data"]);
+    let channels = [("a", r#"{"durable":false}"#), ("feed", r#"{"feed":{"channels":["user:*"]}}"#)];
+    for (name, settings) in channels {
+        app.manage("PUT", &format!("/channels/room:{name}"), settings);
+    }
     make_durable(&mut app);
-    let room = app.manage("GET", "/channels/room:a", "");
-    assert_eq!((&room["durable"], &room["clientLimit"], &room["timeout"]), (&json!(true), &json!(3), &json!(-1)));
-    assert_eq!([&room["history"]["ttl"], &room["history"]["size"]], [30 * 86_400_000_u64, 1_000_000]);
+    for (name, _) in channels {
+        assert_eq!(call(&mut app, "PATCH", &format!("/channels/room:{name}"), "", r#"{"inherit":true}"#).status, 409);
+    }
+    assert_eq!(app.metric(CONVERTED), 0);
+}
+
+#[test]
+fn a_channel_that_does_not_follow_its_namespace_is_converted_on_request() {
+    let mut app = App::start(&json!({"room": in_memory()}), &["WRS_DATA_DIR=data"]);
+    app.manage("PUT", "/channels/room:a", r#"{"history":false}"#);
+    make_durable(&mut app);
+    let invalid = call(&mut app, "PATCH", "/channels/room:a", "", r#"{"inherit":true,"presenceState":true}"#);
+    assert_eq!((invalid.status, app.metric(CONVERTED)), (400, 0));
+    assert!(app.node.log.contains(&"namespace-channels-differ"));
+    assert_eq!(body(&call(&mut app, "PATCH", "/channels/room:a", "", r#"{"inherit":true}"#))["data"]["durable"], true);
+}
+
+#[test]
+fn a_full_store_delays_the_conversion_and_loses_nothing() {
+    let mut app = start(in_memory(), &["WRS_DATA_DIR=data", "WRS_MAX_STORAGE=1MiB"]);
+    app.manage("PUT", "/channels/filler:a", r#"{"pattern":"pub-sub","durable":true}"#);
+    app.manage("POST", "/channels/filler:a/messages", &"x".repeat(900_000));
+    let large = "y".repeat(500_000);
+    app.manage("POST", MESSAGES, &large);
+    make_durable(&mut app);
+    app.wait(Duration::from_secs(3));
+    assert!(app.node.log.contains(&"conversion-failed") && app.metric(CONVERTED) == 0);
+    app.manage("DELETE", "/channels/filler:a", "");
+    app.wait(Duration::from_secs(5));
+    assert_eq!(app.manage("GET", "/channels/room:a", "")["stored"]["messages"], 2);
+    assert!((500_000..510_000).contains(&app.metric("wrs_storage_bytes")), "the earlier attempts are deleted");
 }
 
 #[test]
@@ -136,8 +279,7 @@ fn without_a_data_directory_nothing_is_confirmed_or_deleted() {
     app.wait(5 * STEP);
     let response = app.request("POST", MESSAGES, API_TOKEN, "", "new");
     assert_eq!((response.status, &body(&response)["code"]), (409, &json!("needs-data-dir")));
-    let undone = json!({"room": in_memory()}).to_string();
-    app.node.reload(&Reload::namespaces(Ok(undone.as_bytes()), &Config::default()));
+    edit(&mut app, in_memory());
     assert_eq!(app.manage("GET", &format!("{MESSAGES}?since=all"), "")[0]["data"], "old");
 }
 
@@ -151,8 +293,12 @@ fn many_rooms_are_converted_in_steps() {
     }
     make_durable(&mut app);
     app.node.advance(Duration::from_millis(1));
+    let publish = app.send("POST", "/channels/room:999/messages", API_TOKEN, "", "new");
+    while app.node.response(publish).is_none() {
+        app.node.advance(Duration::from_millis(1));
+    }
     let converted = app.metric(CONVERTED);
-    assert!((1..ROOMS).contains(&converted), "{converted} in one step");
-    app.wait(50 * STEP);
+    assert!((1..ROOMS / 2).contains(&converted), "a request has waited for {converted} conversions");
+    app.node.run_for(Duration::from_secs(20));
     assert_eq!(app.metric(CONVERTED), ROOMS);
 }

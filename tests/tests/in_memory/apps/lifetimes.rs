@@ -1,4 +1,4 @@
-//! What keeps a channel beyond its default timeout: an enabled webhook, and the `ttl` of its history.
+//! What keeps a channel beyond its default timeout: an enabled webhook, a scoped token, changed settings, and the `ttl` of its history.
 
 use std::time::Duration;
 
@@ -44,6 +44,76 @@ fn a_webhook_keeps_a_room_but_not_its_messages_a_stream_or_a_channel_without_a_n
             assert_eq!(app.node.calls.len(), 1);
         }],
     );
+}
+
+/// Starts a node with `room:a`, `stream:a` and `jobs:a`, whose timeouts are 2 seconds.
+fn start_with_short_timeouts() -> App {
+    let room = json!({"pattern": "pub-sub", "history": {"ttl": "1s"}, "timeout": "2s"});
+    let stream = json!({"pattern": "pub-sub", "history": true, "timeout": "2s", "closable": true});
+    let jobs = json!({"pattern": "push-pull", "timeout": "2s"});
+    let mut app = App::start(&json!({"room": room, "stream": stream, "jobs": jobs}), &[]);
+    app.manage("PUT", "/channels/jobs:a", "{}");
+    for channel in ["room:a", "stream:a"] {
+        app.manage("POST", &format!("/channels/{channel}/messages"), "first");
+    }
+    app
+}
+
+#[test]
+fn a_scoped_token_keeps_a_named_channel_for_its_ttl_but_not_its_messages_or_a_stream() {
+    on_stores(
+        &[Store::Memory, Store::Disk],
+        &[|| {
+            let (mut app, channels) = (start_with_short_timeouts(), ["room:a", "jobs:a", "stream:a"]);
+            for channel in channels {
+                app.manage("POST", &format!("/channels/{channel}/tokens"), r#"{"may":["receive"],"ttl":"9s"}"#);
+            }
+            app.wait(10 * SECOND + SECOND / 2);
+            assert_eq!(channels.map(|channel| exists(&mut app, channel)), [true, true, false]);
+            assert_eq!(app.manage("GET", "/channels/room:a", "")["stored"]["messages"], 0);
+            app.wait(SECOND);
+            assert_eq!(channels.map(|channel| exists(&mut app, channel)), [false; 3]);
+        }],
+    );
+}
+
+#[test]
+fn a_token_without_a_ttl_or_a_revoked_one_keeps_nothing() {
+    let mut app = start_with_short_timeouts();
+    app.manage("POST", "/channels/jobs:a/tokens", r#"{"may":["receive"]}"#);
+    let id = app.manage("POST", "/channels/room:a/tokens", r#"{"may":["receive"],"ttl":"1h"}"#)["id"].take();
+    app.wait(5 * SECOND);
+    app.manage("DELETE", &format!("/channels/room:a/tokens/{}", id.as_str().unwrap()), "");
+    app.wait(SECOND + SECOND / 2);
+    assert_eq!(["jobs:a", "room:a"].map(|channel| exists(&mut app, channel)), [false, true]);
+    app.wait(SECOND);
+    assert!(!exists(&mut app, "room:a"));
+}
+
+#[test]
+fn changed_settings_keep_a_named_channel_until_it_gets_a_timeout_or_inherits() {
+    let (change, timeout, inherit) = (r#"{"clientLimit":3}"#, r#"{"timeout":"3s"}"#, r#"{"inherit":true}"#);
+    for (channel, patches, stays) in [
+        ("room:a", &[change][..], true),
+        ("jobs:a", &[change], true),
+        ("room:a", &[change, "{}"], true),
+        ("room:a", &[timeout, change], true),
+        ("stream:a", &[change], false),
+        ("room:a", &[change, r#"{"closable":true}"#], false),
+        ("room:a", &["{}"], false),
+        ("room:a", &[timeout], false),
+        ("room:a", &[r#"{"clientLimit":3,"timeout":"3s"}"#], false),
+        ("room:a", &[change, timeout], false),
+        ("room:a", &[change, inherit], false),
+        ("room:a", &[r#"{"clientLimit":3,"inherit":true}"#], false),
+    ] {
+        let mut app = start_with_short_timeouts();
+        for patch in patches {
+            app.manage("PATCH", &format!("/channels/{channel}"), patch);
+        }
+        app.wait(7 * SECOND);
+        assert_eq!(exists(&mut app, channel), stays, "{channel} after {patches:?}");
+    }
 }
 
 #[test]

@@ -121,7 +121,7 @@ fn channels_are_counted_across_steps_and_namespaces() {
 #[test]
 fn a_channel_from_put_keeps_its_token_and_its_own_features() {
     let mut app = App::start(&namespaces(json!({"timeout": -1})), &["WRS_DATA_DIR=data"]);
-    let own = r#"{"pattern":"pub-sub","history":true,"presence":true}"#;
+    let own = r#"{"pattern":"pub-sub","history":true,"presence":true,"durable":false}"#;
     let token = body(&app.request("PUT", "/channels/room:a", API_TOKEN, "", own))["token"].take();
     assert_eq!(differing(&mut app), none());
     assert_eq!(edit(&mut app, json!({"timeout": -1, "durable": true})).len(), 1);

@@ -94,6 +94,29 @@ impl Readers {
         }
     }
 
+    /// Repeats the queries about one channel, whose history has moved to another store. `is_granted` is as for [`Readers::resume`].
+    pub(in crate::broker) fn repeat_for(
+        &mut self,
+        bus: &mut Bus,
+        channel: ChannelId,
+        is_granted: impl Fn(Key) -> bool,
+    ) {
+        // Otherwise all queries are repeated when the epoch opens.
+        if !bus.is_epoch_open() {
+            return;
+        }
+        let old = self.queries.iter().filter(|(_, query)| query.channel == channel).map(|(ticket, _)| *ticket);
+        for ticket in Vec::from_iter(old) {
+            self.resuming.end_query(ticket);
+            self.repeat_query(bus, ticket, &is_granted);
+        }
+        let Some((reading, _)) = reading(bus, channel) else { return };
+        (reading.followed, reading.asked) = (Ticket(0), None);
+        if self.resume_group(bus, channel).is_none() {
+            self.unpark(bus, channel);
+        }
+    }
+
     /// A channel's history has a new batch, which its primary may not send to this shard.
     pub(in crate::broker) fn wake_group(&mut self, bus: &mut Bus, channel: ChannelId) {
         let Some(slot) = bus.router.table.find(channel) else { return };

@@ -161,7 +161,8 @@ impl Coordinator {
     pub(super) fn on_local_status(&mut self, bus: &mut Bus, status: Status, bytes_max: u64) {
         let before = std::mem::replace(&mut self.overview.local, status.clone());
         bus.metrics().increase(Counter::StorageSyncs, status.syncs.saturating_sub(before.syncs));
-        let known = (bus.catalogue.storage_keys().len() + bus.catalogue.storage().tombstones.len()) as u64;
+        let channels = bus.catalogue.storage_keys().len() + bus.catalogue.converting().len();
+        let known = (channels + bus.catalogue.storage().tombstones.len()) as u64;
         if status.leadership.is_some() && status.leadership != before.leadership && status.channels > known {
             bus.out.log(Event::StorageOrphans { channels: status.channels - known });
         }

@@ -26,7 +26,7 @@ mod following;
 pub(super) mod messages;
 mod monitor;
 mod offsets;
-mod operations;
+pub(super) mod operations;
 mod queue_scan;
 mod records;
 mod requests;
@@ -84,6 +84,7 @@ const RESTARTS_PER_ITERATION: usize = 512;
 enum Write {
     Append(NumberedBatch),
     Close(Ticket, ChannelId),
+    Import(ChannelId, ChannelKey),
     Offset(ChannelId, HookId, Ticket, Option<Box<Offset>>),
     Confirm(FeedKey),
     Configure(ChannelId),
@@ -166,6 +167,11 @@ impl Disk {
 
     pub(in crate::broker) fn backups(&mut self) -> &mut Backups {
         &mut self.backups
+    }
+
+    /// The partition's generation, if it has a leader.
+    pub(super) fn generation(&self) -> Option<u64> {
+        self.session.leader().map(|leader| leader.generation)
     }
 
     /// On shard 0: whether this starting node still waits for its replica to become a voter.

@@ -1,6 +1,7 @@
 //! Builds the write operations for durable channels and work queues from a channel's settings and a published batch. The *partition*, the
 //! Raft group that stores these channels, applies them.
 
+use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use wrs_storage::protocol::{
     self as stored, Append, AppendOptions, Blob, ChannelKey, GroupRun, Kind, LeaseLimits, Message, Operation,
@@ -17,15 +18,20 @@ use crate::codec::frame;
 use crate::codec::source::Source;
 use crate::codec::trace::TraceContext;
 use crate::model::catalogue::Catalogue;
-use crate::model::channel::{QueueFeatures, QueueSettings};
+use crate::model::channel::{Channel, QueueFeatures, QueueSettings};
 
 /// The largest closing message that a namespace accepts beyond its `maxStorage`.
 const EXEMPT_CLOSE_BYTES_MAX: usize = 1024;
 
 /// The key and the settings of a durable channel.
 pub(super) fn channel(bus: &Bus, id: ChannelId) -> Option<(ChannelKey, Settings)> {
-    let (storage, limits) =
-        bus.catalogue.channel(id).and_then(|channel| channel.storage.as_deref().zip(channel.history))?;
+    settings(id, bus.catalogue.channel(id)?)
+}
+
+/// Like [`channel`], for a record that need not be in the catalogue.
+#[inline]
+pub(in crate::broker::store) fn settings(id: ChannelId, channel: &Channel) -> Option<(ChannelKey, Settings)> {
+    let (storage, limits) = channel.storage.as_deref().zip(channel.history)?;
     let kind = match storage.queue {
         Some(QueueSettings { lease_ms, attempts, backoff_ms, ref features }) => {
             let report_as = features.dead_letters.is_some().then(|| id.bits());
@@ -158,16 +164,22 @@ pub(super) fn offer(
     }
 }
 
-/// `frames` are the batch's messages, without its keys.
-pub(super) fn append(batch: &Batch, frames: &[u8], settings: Settings, time: u64, delay_ms: u64) -> Append {
+/// Splits `frames`, which are a part of `buffer`, without copying them.
+#[inline]
+pub(in crate::broker::store) fn messages(buffer: &Bytes, frames: &[u8]) -> stored::Messages {
     let message = |range| {
-        let frame = batch.frames.slice_ref(frames.get(range).unwrap_or_default());
+        let frame = buffer.slice_ref(frames.get(range).unwrap_or_default());
         let size: usize =
             frame::annotated(&frame).map(|([user, name, _], _, payload)| user.len() + name.len() + payload.len()).sum();
         Message { size: u32::try_from(size).unwrap_or(u32::MAX), frame: Blob(frame) }
     };
     let mut messages = stored::Messages::with_capacity(frame::count(frames));
     messages.extend(frame::ranges(frames).map(message));
+    messages
+}
+
+/// `frames` are the batch's messages, without its keys.
+pub(super) fn append(batch: &Batch, frames: &[u8], settings: Settings, time: u64, delay_ms: u64) -> Append {
     Append {
         settings,
         publisher: batch.from.serial,
@@ -175,7 +187,7 @@ pub(super) fn append(batch: &Batch, frames: &[u8], settings: Settings, time: u64
         time,
         delay_ms,
         closes: has_end(&batch.frames),
-        messages,
+        messages: messages(&batch.frames, frames),
     }
 }
 

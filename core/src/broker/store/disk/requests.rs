@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use wrs_storage::protocol::{
-    APPEND_BYTES_MAX, AppendOptions, ChannelKey, Input, Kind, Operation, Refusal, Request, TakeDetails, Wait, Written,
+    APPEND_BYTES_MAX, AppendOptions, ChannelKey, Import, Input, Kind, Operation, Refusal, Request, TakeDetails, Wait,
+    Written,
 };
 
 use super::task_writes::TaskWrite;
@@ -117,6 +118,10 @@ impl Disk {
             (None, None, None) => Operation::Append(append),
         };
         self.write(bus, key, operation, Write::Append(pending));
+    }
+
+    pub(in crate::broker::store) fn import(&mut self, bus: &mut Bus, id: ChannelId, key: ChannelKey, import: Import) {
+        self.write(bus, key, Operation::Import(Box::new(import)), Write::Import(id, key));
     }
 
     pub(in crate::broker::store) fn query_must_not_expire(&mut self, bus: &mut Bus, queue: ChannelId) {

@@ -73,6 +73,7 @@ impl Disk {
                 self.settings_sync.on_written(channel, result != Err(StorageError::Unavailable))
             }
             Write::Close(ticket, channel) => bus.report_store(StoreEvent::Closed(ticket, channel, result.is_ok())),
+            Write::Import(channel, key) => bus.report_store(StoreEvent::Copied(channel, key.0, result.err())),
             Write::Confirm(feed) => self.on_confirmed(bus, feed, result != Err(StorageError::Unavailable)),
             Write::Offset(channel, consumer, ticket, _) if result.is_ok() => {
                 bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::OffsetStored(consumer, ticket)))

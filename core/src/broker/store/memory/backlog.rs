@@ -83,6 +83,11 @@ impl Backlog {
         }
     }
 
+    /// Whether the feed has taken messages of a source that it has not stored yet.
+    pub(in crate::broker::store) fn has_queued(&self, source: ChannelId) -> bool {
+        self.queued.contains_key(&source)
+    }
+
     pub(in crate::broker::store) fn is_behind(&self) -> bool {
         !self.behind.is_empty()
     }
@@ -142,6 +147,10 @@ impl Backlog {
         source: ChannelId,
         name: &ChannelName,
     ) -> Option<Waiting> {
+        // The feed gets the rest from the disk.
+        if bus.catalogue.is(source, |source| source.storage_key().is_some()) {
+            return None;
+        }
         let committed = memory.committed(source)?;
         let next = self.next(memory, source).filter(|next| next.offset < committed)?;
         let wanted = Wanted { limit: bus.scaled(TURN_MESSAGES) as u64, ..position_of(Since::Cursor(next)) };

@@ -9,6 +9,7 @@ use std::ops::{Bound, RangeInclusive};
 use super::Memory;
 use super::retry_after::RetryAfter;
 use crate::base::allowance::next_iteration;
+use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
@@ -34,17 +35,20 @@ impl Memory {
     /// Starts the history if necessary, and reports the offsets of its webhooks if it is served.
     pub(in crate::broker::store) fn list_offsets(&mut self, bus: &mut Bus, channel: ChannelId, ticket: Ticket) {
         self.request_queue(bus, channel);
-        if self.committed(channel).is_none() {
-            return;
+        if self.committed(channel).is_some() {
+            let offsets = self.webhook_offsets(bus, channel);
+            bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Offsets(ticket, offsets)));
         }
+    }
+
+    pub(in crate::broker::store) fn webhook_offsets(&self, bus: &Bus, channel: ChannelId) -> BoxedMap<HookId, Offset> {
         let offset = |(id, hook): (HookId, &Hook)| {
             let wait =
                 self.retry_afters.get(channel, id).filter(|wait| wait.version == hook.version && wait.until > bus.now);
             let wait = wait.map(|wait| (wait.until, wait.status));
             (id, Offset { consumer_offset: self.offsets.get(&(channel, id)).copied(), wait })
         };
-        let offsets = bus.catalogue.hooks().of(channel).map(offset).collect();
-        bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::Offsets(ticket, offsets)));
+        bus.catalogue.hooks().of(channel).map(offset).collect()
     }
 
     pub(in crate::broker::store) fn read_next(

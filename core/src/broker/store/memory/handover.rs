@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::Memory;
 use super::consumers::has_consumers;
+use super::{Memory, is_in_memory};
 use crate::base::cursor::LogId;
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
@@ -29,8 +29,7 @@ impl Memory {
     /// Returns whether it has done so.
     pub(super) fn start(&mut self, bus: &mut Bus, channel: ChannelId) -> bool {
         let is_started = self.histories.primaries.contains_key(&channel) || self.histories.idle_log(channel).is_some();
-        if is_started || bus.retention(channel).is_none() || !bus.catalogue.is(channel, |channel| channel.has_primary())
-        {
+        if is_started || !is_in_memory(bus, channel) {
             return false;
         }
         // Between epochs, the logs of the other shards are unknown.
@@ -195,7 +194,7 @@ impl Memory {
 
     /// Handles `Unicast::Records`.
     pub(super) fn on_records(&mut self, bus: &Bus, channel: ChannelId, epoch: u64, part: RecordsPart) {
-        if !bus.is_stale(epoch) && bus.retention(channel).is_some() {
+        if !bus.is_stale(epoch) && is_in_memory(bus, channel) {
             self.arriving_records.entry(channel).or_default().import_records(part, bus.now);
         }
     }
@@ -209,7 +208,7 @@ impl Memory {
         epoch: u64,
         chunk: &LogChunk,
     ) {
-        if bus.retention(channel).is_none() {
+        if !is_in_memory(bus, channel) {
             return;
         }
         let started = if chunk.is_first {

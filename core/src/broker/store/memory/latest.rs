@@ -43,6 +43,8 @@ impl Memory {
                 }
                 // The history is still moving to this primary, so its latest message is not known yet.
                 None if self.histories.primaries.contains_key(&channel) => again.push(channel),
+                // It has moved to the disk since the request was sent.
+                None if bus.catalogue.storage_keys().contains_key(&channel) => again.push(channel),
                 None => {}
             }
         }

@@ -2,7 +2,7 @@
 
 use wrs_storage::protocol::Size;
 
-use super::Memory;
+use super::{Memory, is_in_memory};
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
@@ -88,7 +88,7 @@ impl Memory {
                 consumer_offset: WebhookOffset { hook, consumer_offset },
                 ..
             } => {
-                if bus.retention(channel).is_some() {
+                if is_in_memory(bus, channel) {
                     self.offsets.insert((channel, hook), consumer_offset);
                 }
                 bus.send(LinkMessage::OffsetReplicated { to: primary, channel, epoch, hook });

@@ -62,6 +62,11 @@ pub(in crate::broker::store) struct Memory {
     timer: Option<Time>,
 }
 
+/// A message about a history can arrive after its channel was deleted or has become durable.
+fn is_in_memory(bus: &Bus, channel: ChannelId) -> bool {
+    bus.catalogue.is(channel, |channel| channel.history.is_some() && channel.has_primary())
+}
+
 impl Memory {
     /// `is_alone`: the node serves from the start and has nobody to wait for.
     pub(in crate::broker::store) fn new(config: &Config, is_alone: bool) -> Self {
@@ -91,6 +96,12 @@ impl Memory {
             Some(primary) => primary.is_open().then_some(primary.committed),
             None => self.histories.idle_log(channel).map(|log| log.last),
         }
+    }
+
+    /// Starts a history if necessary. Returns its log if this shard serves it, and all its messages are committed.
+    pub(super) fn settled_log(&mut self, bus: &mut Bus, channel: ChannelId) -> Option<&HistoryLog> {
+        self.request_queue(bus, channel);
+        self.log(channel).filter(|log| self.committed(channel) == Some(log.last))
     }
 
     /// The replica of a history that this shard serves.

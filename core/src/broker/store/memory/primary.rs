@@ -13,7 +13,7 @@ use crate::base::id::{ChannelId, FIRST_SHARD};
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::ShardAddr;
-use crate::broker::history::stream_end::{confirmation_after_end, outcome_unknown, refusal};
+use crate::broker::history::stream_end::{confirmation_after_end, outcome_unknown, refusal, sealed};
 use crate::broker::history::{Histories, HistoryLog, Numbered, Origin, Stage};
 use crate::codec::batch_keys::BatchKeys;
 use crate::peer_message::{LinkMessage, NodeCommand, Put, ReplicatedBatch, Ticket};
@@ -60,7 +60,7 @@ impl Memory {
         put: &Put,
         copy: impl FnOnce(&[u8]) -> Bytes,
     ) -> Option<Cursor> {
-        let limits = bus.retention(channel)?;
+        let limits = bus.catalogue.channel(channel).filter(|channel| channel.conversion.is_none())?.history?;
         let audience = Audience::of(bus, channel);
         let origin = origin_of(put);
         let (keys, messages) = BatchKeys::split(&put.frames);
@@ -119,6 +119,7 @@ impl Memory {
             Verdict::Stored(last) => return primary.repeats.push(numbered(last)),
             Verdict::PartlyKnown => return bus.send(reply(refusal())),
             Verdict::Unknown => return bus.send(reply(outcome_unknown())),
+            Verdict::New if bus.catalogue.is_converting(channel) => return bus.send(reply(sealed())),
             Verdict::New if !is_closed => {}
             // The stream's end is not committed yet. A failover could lose it and reopen the stream, so the batch waits.
             Verdict::New if primary.committed < before.offset => {

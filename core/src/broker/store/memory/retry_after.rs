@@ -55,7 +55,7 @@ impl RetryAfters {
 
     pub(in crate::broker::store) fn on_message(&mut self, bus: &Bus, wait: WebhookWait) {
         let WebhookWait { channel, hook, version, millis, status } = wait;
-        if bus.retention(channel).is_some() {
+        if super::is_in_memory(bus, channel) {
             let until = bus.now + Duration::from_millis(millis).min(RETRY_AFTER_MAX);
             self.0.entry(channel).or_default().insert(HookId(hook), RetryAfter { version, until, status });
         }

@@ -1,0 +1,215 @@
+//! Copies the history of a sealed channel from memory to disk, and then makes the channel durable. It runs on the channel's owner, which is
+//! the primary of its history.
+//!
+//! An *attempt* registers a new storage key in the catalogue, writes the history to that key part by part, and proposes the durable channel.
+//! Until then, memory is the history's only store. After a failure or in a new epoch, the owner therefore simply starts another attempt, and
+//! the catalogue has the data of the abandoned one deleted.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::base::allowance::next_iteration;
+use crate::base::boxed_map::BoxedMap;
+use crate::base::id::ChannelId;
+use crate::base::time::{Time, earlier};
+use crate::broker::bus::control::{ControlRequests, Proposer};
+use crate::broker::bus::{Bus, Timer};
+use crate::broker::store::{CopyProgress, Destination, HistoryStore};
+use crate::model::catalogue::{Command, Outcome};
+use crate::model::channel::Channel;
+use crate::model::conversion::Conversion;
+use crate::model::settings::PartialSettings;
+use crate::model::storage::StorageError;
+use crate::telemetry::event::Event;
+use crate::users::namespaces::Namespaces;
+
+/// The most attempts of one shard at a time. Each has at most one page on its way to the disk.
+const ATTEMPTS_MAX: usize = 32;
+/// How often a channel is checked whose history or store is not ready.
+const WAIT_INTERVAL: Duration = Duration::from_millis(20);
+/// The pause after a failed attempt.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long an attempt waits for feeds to store what they have taken from memory. They would get that again from the disk.
+const FEED_WAIT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    /// The catalogue is getting the key.
+    Registering,
+    /// The store has this much, and its next part is due.
+    Ready(CopyProgress),
+    /// The store has this much once it has confirmed the current part.
+    Writing(CopyProgress),
+    /// The durable channel is proposed.
+    Finishing,
+}
+
+#[derive(Debug)]
+struct Attempt {
+    epoch: u64,
+    started: Time,
+    /// The channel at the stage of this attempt, and as it will be afterwards.
+    sealed: Channel,
+    durable: Channel,
+    stage: Stage,
+}
+
+/// The sealed channels that this shard owns.
+#[derive(Debug, Default)]
+pub(in crate::broker) struct Copies {
+    waiting: BTreeSet<ChannelId>,
+    attempts: BoxedMap<ChannelId, Attempt>,
+    paused_until: Time,
+    timer: Option<Time>,
+}
+
+/// The namespace may have been edited again since the channel was sealed, but there is no way back.
+fn durable_channel(namespaces: &Namespaces, channel: &Channel, key: NonZeroU64) -> Channel {
+    let namespace = channel.name.as_ref().and_then(|name| namespaces.get(name.namespace()));
+    let settings = namespace.map(|namespace| namespace.settings).filter(PartialSettings::converts);
+    let mut durable = channel.converted(&settings.unwrap_or_else(PartialSettings::only_durable));
+    if let Some(storage) = &mut durable.storage {
+        Arc::make_mut(storage).key = key.get();
+    }
+    durable
+}
+
+impl Copies {
+    /// Call it whenever an epoch opens.
+    pub(in crate::broker) fn restart(&mut self, bus: &mut Bus) {
+        self.attempts.retain(|_, attempt| attempt.epoch == bus.epoch());
+        for (id, ()) in bus.catalogue.converting().iter() {
+            self.on_sealed(bus, *id);
+        }
+    }
+
+    pub(in crate::broker) fn on_sealed(&mut self, bus: &mut Bus, id: ChannelId) {
+        if bus.membership().is_owner(id) && !self.attempts.contains_key(&id) {
+            self.waiting.insert(id);
+            self.wake_at(bus, bus.now);
+        }
+    }
+
+    pub(in crate::broker) fn on_timer(
+        &mut self,
+        bus: &mut Bus,
+        control: &mut ControlRequests,
+        store: &mut HistoryStore,
+        namespaces: &Namespaces,
+    ) {
+        self.timer = None;
+        let catalogue = bus.catalogue;
+        self.attempts.retain(|id, attempt| attempt.epoch == bus.epoch() && catalogue.is_converting(*id));
+        self.waiting.retain(|id| catalogue.is_converting(*id) && bus.membership().is_owner(*id));
+        if bus.router.may_decide(bus.now) && bus.now >= self.paused_until {
+            let room = bus.scaled(ATTEMPTS_MAX).saturating_sub(self.attempts.len());
+            let is_started = |id: &ChannelId| match (catalogue.channel(*id), store.destination(bus, *id)) {
+                (Some(channel), Some(destination)) => {
+                    self.attempts.insert(*id, Attempt::start(bus, control, namespaces, (*id, channel), destination));
+                    true
+                }
+                _ => false,
+            };
+            self.waiting.extract_if(.., is_started).take(room).for_each(drop);
+        }
+        let ready = self.attempts.iter().filter(|(_, attempt)| matches!(attempt.stage, Stage::Ready(_)));
+        for id in Vec::from_iter(ready.map(|(id, _)| *id)) {
+            self.advance(bus, control, store, id);
+        }
+        if !self.waiting.is_empty() {
+            self.wake_at(bus, self.paused_until.max(bus.now + WAIT_INTERVAL));
+        }
+    }
+
+    fn advance(&mut self, bus: &mut Bus, control: &mut ControlRequests, store: &mut HistoryStore, id: ChannelId) {
+        let Some(attempt) = self.attempts.get_mut(&id) else { return };
+        let Stage::Ready(progress) = attempt.stage else { return };
+        if progress == CopyProgress::Complete {
+            return attempt.finish(bus, control, id);
+        }
+        if store.has_unconfirmed_records(id) && bus.now < attempt.started + FEED_WAIT {
+            return self.wake_at(bus, bus.now + WAIT_INTERVAL);
+        }
+        match store.copy_part(bus, id, &attempt.durable, progress) {
+            Some(next) => attempt.stage = Stage::Writing(next),
+            None => self.abandon(bus, id),
+        }
+    }
+
+    /// A proposal of the attempt with this storage key has its outcome.
+    pub(in crate::broker) fn on_settled(&mut self, bus: &mut Bus, id: ChannelId, key: u64, outcome: Outcome) {
+        let Some(attempt) = self.attempt(id, key) else { return };
+        match (attempt.stage, outcome) {
+            (Stage::Registering, Outcome::Noted) => attempt.stage = Stage::Ready(CopyProgress::Nothing),
+            (Stage::Finishing, Outcome::Noted) => _ = self.attempts.remove(&id),
+            _ => self.abandon(bus, id),
+        }
+        self.wake_at(bus, bus.now);
+    }
+
+    /// Handles `StoreEvent::Copied`.
+    pub(in crate::broker) fn on_copied(&mut self, bus: &mut Bus, id: ChannelId, key: u64, error: Option<StorageError>) {
+        let Some(attempt) = self.attempt(id, key) else { return };
+        match (attempt.stage, error) {
+            (Stage::Writing(progress), None) => attempt.stage = Stage::Ready(progress),
+            (_, Some(error)) => {
+                if bus.now >= self.paused_until {
+                    bus.report(Event::ConversionFailed { channel: id, reason: error.reason().to_owned() });
+                }
+                self.abandon(bus, id);
+            }
+            (stage, None) => debug_assert!(false, "no part is written at {stage:?}"),
+        }
+        self.wake_at(bus, bus.now);
+    }
+
+    fn attempt(&mut self, id: ChannelId, key: u64) -> Option<&mut Attempt> {
+        self.attempts.get_mut(&id).filter(|attempt| attempt.durable.storage_key() == Some(key))
+    }
+
+    fn abandon(&mut self, bus: &mut Bus, id: ChannelId) {
+        self.attempts.remove(&id);
+        if bus.catalogue.is_converting(id) {
+            self.paused_until = bus.now + RETRY_DELAY;
+            self.on_sealed(bus, id);
+        }
+    }
+
+    fn wake_at(&mut self, bus: &mut Bus, at: Time) {
+        let at = earlier(self.timer, Some(at.max(next_iteration(bus.now))));
+        bus.set_timer(&mut self.timer, Timer::Copies, at);
+    }
+}
+
+impl Attempt {
+    fn start(
+        bus: &mut Bus,
+        control: &mut ControlRequests,
+        namespaces: &Namespaces,
+        (id, channel): (ChannelId, &Channel),
+        Destination { key, has_data }: Destination,
+    ) -> Self {
+        let (sealed, durable) = (channel.clone(), durable_channel(namespaces, channel, key));
+        let mut attempt = Attempt { epoch: bus.epoch(), started: bus.now, sealed, durable, stage: Stage::Registering };
+        if has_data {
+            attempt.sealed = channel.at_stage(Conversion::Copying(key));
+            control.propose(
+                bus,
+                Proposer::Copy(id, key.get()),
+                Command::convert(id, channel, attempt.sealed.clone()),
+                None,
+            );
+        } else {
+            attempt.finish(bus, control, id);
+        }
+        attempt
+    }
+
+    fn finish(&mut self, bus: &mut Bus, control: &mut ControlRequests, id: ChannelId) {
+        self.stage = Stage::Finishing;
+        let proposer = Proposer::Copy(id, self.durable.storage_key().unwrap_or_default());
+        control.propose(bus, proposer, Command::convert(id, &self.sealed, self.durable.clone()), None);
+    }
+}
