@@ -35,6 +35,9 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - name: Check that the tag, the crates and the npm package have the same version
         id: versions
         run: |
@@ -81,6 +84,9 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.15"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - name: Install Rust
         env:
           RUST: ${{ needs.versions.outputs.rust }}
@@ -137,6 +143,12 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - name: Build the npm package
         working-directory: clients/js
         run: |
@@ -185,6 +197,12 @@ jobs:
         with:
           name: release
           path: dist
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - name: Verify the checksums
         working-directory: dist
         run: sha256sum --check SHA256SUMS
@@ -228,4 +246,5 @@ jobs:
             echo "::notice::PYPI_TOKEN is not set. The wheels are only attached to the release."
             exit
           fi
-          pipx run twine upload --non-interactive dist/*.whl
+          python -m pip install --quiet twine
+          python -m twine upload --non-interactive dist/*.whl

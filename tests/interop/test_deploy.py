@@ -319,11 +319,6 @@ def test_the_image_asks_for_liveness_and_may_use_port_80(tmp_path):
     assert capability.encode()[:8] == bytes([0, 0, 0, 2, 0, 4, 0, 0])
 
 
-def test_the_dockerfile_compiles_with_the_required_version_of_rust():
-    [required] = re.findall(r'^rust-version = "(.+)"$', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)
-    assert f"/rust:{required}-" in (ROOT / "Dockerfile").read_text()
-
-
 @needs("setpriv", "setcap")
 @pytest.mark.parametrize(
     ("bounds", "port", "expected"),

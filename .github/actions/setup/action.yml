@@ -1,5 +1,5 @@
 name: Set up
-description: Installs the versions of Rust, Python and Node.js that .ci/run needs.
+description: Installs the versions of Rust, Python, Node.js and Go that .ci/run needs.
 inputs:
   cache:
     description: The name of the job's build cache. Without it, nothing is cached.
@@ -13,6 +13,11 @@ runs:
     - uses: actions/setup-node@v6
       with:
         node-version: 26
+    - uses: actions/setup-go@v6
+      with:
+        go-version: "1.27"
+        # The sample client has no modules.
+        cache: false
     - name: Install Rust
       shell: bash
       run: |
