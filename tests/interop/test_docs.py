@@ -230,18 +230,28 @@ def nginx_command(site, whole):
     return ["nginx", "-e", "stderr", "-p", str(site.folder), "-c", f"{site.folder}/nginx.conf"]
 
 
-def caddy(site, server, below, grpc=False):
+def line_per_node(text, servers):
+    """Repeats each line with the page's address for every server, as the page says for a cluster."""
+
+    def repeat(line):
+        return "".join(line[0].replace("8080", str(server.port)).replace("server one", f"server node-{server.port}") for server in servers)
+
+    return re.sub(r"^.*:8080\n", repeat, text, flags=re.MULTILINE)
+
+
+def caddy(site, server, below, grpc=False, others=()):
     options, *files, for_grpc = examples("proxies.md", "caddy")
     whole = files[below].replace("    reverse_proxy", f"{for_grpc}    reverse_proxy") if grpc else files[below]
     # A certificate of its own, since nobody on the internet vouches for this machine.
     certificate = f"tls {site.folder}/chain.pem {site.folder}/relay.key"
     whole = re.sub(r"^(\S+) \{$", rf"https://\1:{site.port} {{\n    {certificate}", whole, count=1, flags=re.MULTILINE)
     options = options.replace("{\n", "{\n    admin off\n    auto_https disable_redirects\n    skip_install_trust\n", 1)
-    (site.folder / "Caddyfile").write_text(options + whole.replace("8080", str(server.port)))
+    whole = re.sub(r"(\S+):8080", lambda address: " ".join(f"{address[1]}:{node.port}" for node in (server, *others)), whole)
+    (site.folder / "Caddyfile").write_text(options + whole)
     return ["caddy", "run", "--config", f"{site.folder}/Caddyfile", "--adapter", "caddyfile"]
 
 
-def haproxy(site, server, below, grpc=False):
+def haproxy(site, server, below, grpc=False, others=()):
     whole, path, for_grpc = examples("proxies.md", "haproxy")
     if grpc:
         front, back = for_grpc.split("\n\n")
@@ -250,11 +260,11 @@ def haproxy(site, server, below, grpc=False):
         *front, back = path.splitlines(keepends=True)
         whole = whole.replace("    default_backend nodes\n", "".join(front)).replace("backend nodes\n", f"backend nodes\n{back}")
     whole = whole.replace(":443", f"127.0.0.1:{site.port}").replace("/etc/haproxy", str(site.folder))
-    (site.folder / "haproxy.cfg").write_text(whole.replace("8080", str(server.port)))
+    (site.folder / "haproxy.cfg").write_text(line_per_node(whole, (server, *others)))
     return ["haproxy", "-db", "-f", f"{site.folder}/haproxy.cfg"]
 
 
-def traefik(site, server, below, grpc=False):
+def traefik(site, server, below, grpc=False, others=()):
     static, routes, path, grpc_static, grpc_routes = examples("proxies.md", "yaml")
     if below:
         routes = routes[: routes.index("      rule: ")] + path
@@ -265,7 +275,7 @@ def traefik(site, server, below, grpc=False):
         files |= {"traefik.yml": offline + static + grpc_static, "conf.d/relay-grpc.yml": grpc_routes}
     (site.folder / "conf.d").mkdir()
     for name, text in files.items():
-        text = text.replace(":8080", f":{server.port}").replace('":443"', f'"127.0.0.1:{site.port}"')
+        text = line_per_node(text, (server, *others)).replace('":443"', f'"127.0.0.1:{site.port}"')
         text = text.replace("/etc/ssl/relay.pem", "/etc/ssl/chain.pem")
         (site.folder / name).write_text(re.sub("/etc/(ssl|traefik)", str(site.folder), text))
     return ["traefik", f"--configFile={site.folder}/traefik.yml"]
@@ -342,7 +352,7 @@ def test_the_way_to_a_guarded_relay_behind_nginx(binary, run, tmp_path):
     prepare, serve, talk = re.findall(r"^```sh\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
     (tmp_path / "relay.conf").write_text(examples("proxies.md", "nginx")[0])
     refused = "curl -s --cacert /etc/ssl/relay.pem -d pattern=echo https://relay.example/channels"
-    [settings] = examples("proxies.md", "toml")
+    [settings] = examples("proxies.md", "toml", "Configure wrs")
     configure = f"wrs init\ncat - wrs.toml >edited <<'END'\n{settings}END\nmv edited wrs.toml\n"
     typed = f"{FURNISH}{prepare}{configure}{serve}until wrs health; do sleep 0.1; done\n{talk}{refused}\nwait\n"
     clean = {name: value for name, value in os.environ.items() if not name.startswith("WRS_")}

@@ -1,25 +1,34 @@
-"""Clients that leave, a server that restarts, large bodies and logs, behind every proxy configuration of the manual, deploy/ and examples/.
+"""Clients that leave, a server that restarts, a node that stops, large bodies and logs, behind every proxy configuration of the manual, deploy/ and examples/.
 
 All proxies run at once in front of one server, so that the tests wait for their starts and health checks only once.
 """
 
+import collections
 import contextlib
 import json
 import pathlib
 import re
 import signal
 import socket
+import ssl
 import subprocess
+import time
+import tomllib
+import urllib.parse
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import requests
+import shared_relays
 from gateways import API_TOKEN, BEARER
-from processes import PATIENCE, ROOT, Process, eventually, installed, reserve_port
+from processes import PATIENCE, ROOT, Broker, Process, eventually, installed, reserve_port
 from test_deploy import compose_haproxy
-from test_docs import PROXIES, Site, nginx_command
+from test_docs import PROXIES, Site, examples, nginx_command
 from tls_client import sync_client_context
+from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect
 
 NAMESPACES = {"jobs": {"pattern": "work-queue"}, "room": {"pattern": "pub-sub", "durable": True}}
@@ -31,6 +40,8 @@ WAIT_SECONDS = 55
 LEAVE_SECONDS_MAX = 30
 BODY_BYTES_MAX = (2 << 20) + (16 << 10)
 LEASE = f"leases?wait={WAIT_SECONDS}s"
+# A thread closes 250 clients every 250 ms, so a stopping node with this many refuses new ones for half a second.
+CROWD = 700
 
 
 class Server:
@@ -73,7 +84,7 @@ class Server:
 class Proxy:
     """A running recipe, and clients that go through it."""
 
-    def __init__(self, stack: contextlib.ExitStack, recipe: str, server: Server, folder: pathlib.Path) -> None:
+    def __init__(self, stack: contextlib.ExitStack, recipe: str, server: Any, folder: pathlib.Path, *others: Any) -> None:
         self._site = site = Site(stack, folder)
         self._host = "example.com" if recipe == "caddy-path" else "relay.example"
         prefix = "/relay" if recipe.endswith("-path") or recipe == "deploy-nginx" else ""
@@ -81,15 +92,15 @@ class Proxy:
         variables = dict.fromkeys(["HOME", "XDG_DATA_HOME", "XDG_CONFIG_HOME"], str(folder))
         if recipe in MANUAL:
             configure, options = MANUAL[recipe]
-            command = configure(site, server, **options)
+            command = configure(site, server, **options, **({"others": others} if others else {}))
         elif recipe == "deploy-nginx":
             text = (ROOT / "deploy/nginx.conf").read_text().replace(":8080", f":{server.port}")
             command = nginx_command(site, text.replace("listen 80", f"listen 127.0.0.1:{site.port}"))
         elif recipe == "deploy-haproxy":
-            command = ["haproxy", "-db", "-f", str(compose_haproxy(folder, site.port, [server]))]
+            command = ["haproxy", "-db", "-f", str(compose_haproxy(folder, site.port, [server, *others]))]
         else:
             command = ["haproxy", "-db", "-f", str(ROOT / "examples/relays/haproxy.cfg")]
-            variables |= {"PORT": str(site.port)} | dict.fromkeys(["RELAY_1", "RELAY_2", "RELAY_3"], server.port)
+            variables |= {"PORT": str(site.port)} | {"RELAY_1": server.port} | dict.fromkeys(["RELAY_2", "RELAY_3"], [server, *others][-1].port)
         self._process = Process(stack, [installed(command[0]), *command[1:]], variables)
 
     def curl(self, path: str, *options: str) -> list[str]:
@@ -112,7 +123,26 @@ class Proxy:
         raw = stack.enter_context(socket.create_connection(("127.0.0.1", self._site.port), PATIENCE))
         context = sync_client_context(self._site.ca) if self._url.startswith("https") else None
         url = re.sub("^http", "ws", self._url) + path
-        return stack.enter_context(connect(url, sock=raw, ssl=context, additional_headers=BEARER, open_timeout=PATIENCE)).socket
+        return stack.enter_context(connect(url, sock=raw, ssl=context, additional_headers=BEARER, open_timeout=PATIENCE, close_timeout=0)).socket
+
+    def send_malformed_body(self) -> None:
+        """Returns when the proxy has responded or closed the connection."""
+        url = urllib.parse.urlsplit(self._url)
+        with contextlib.ExitStack() as stack:
+            client = stack.enter_context(socket.create_connection(("127.0.0.1", self._site.port), PATIENCE))
+            if url.scheme == "https":
+                client = stack.enter_context(ssl.create_default_context(cafile=self._site.ca).wrap_socket(client, server_hostname=self._host))
+            client.sendall(f"POST {url.path}/messages HTTP/1.1\r\nHost: {url.netloc}\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n".encode())
+            with contextlib.suppress(ConnectionError):
+                client.recv(1)
+
+    def handshake_status(self, path: str) -> int:
+        try:
+            with contextlib.ExitStack() as stack:
+                self.open_websocket(stack, path)
+        except InvalidStatus as refusal:
+            return refusal.response.status_code
+        return 101
 
 
 Deployment = tuple[Server, dict[str, Proxy]]
@@ -158,6 +188,13 @@ def test_the_largest_body_passes(deployment: Deployment, tmp_path: pathlib.Path,
     (tmp_path / "body").write_text(body.ljust(BODY_BYTES_MAX))
     status, text = deployment[1][recipe].request("/messages", "--data-binary", f"@{tmp_path}/body", "-H", "Content-Type: application/json")
     assert status == 200, text
+
+
+@pytest.mark.parametrize("recipe", RECIPES)
+def test_a_malformed_request_does_not_remove_the_server(deployment: Deployment, recipe: str) -> None:
+    proxy = deployment[1][recipe]
+    proxy.send_malformed_body()
+    assert proxy.request("/readyz")[0] == 200
 
 
 @pytest.mark.parametrize("recipe", RECIPES)
@@ -226,3 +263,44 @@ def test_clients_continue_after_a_restart(deployment: Deployment, stack: context
         assert proxy.request(f"/channels/{queue}/messages", "-d", recipe)[0] == 200, recipe
         _, body = proxy.request(f"/channels/{queue}/{LEASE}", "-XPOST")
         assert [(task["data"], task["attempt"]) for task in json.loads(body)["data"]] == [(recipe, 1)]
+
+
+def join_crowd(stack: contextlib.ExitStack, relay: shared_relays.Relay) -> None:
+    request = f"GET /channels/room:crowd/stream HTTP/1.1\r\nHost: {relay.address}\r\nAuthorization: Bearer {API_TOKEN}\r\n\r\n"
+    for _ in range(CROWD):
+        client = stack.enter_context(socket.create_connection(("127.0.0.1", int(relay.address.split(":")[1])), PATIENCE))
+        client.sendall(request.encode())
+        assert client.recv(4096).startswith(b"HTTP/1.1 200")
+
+
+# The manual's nginx has a single server.
+@pytest.mark.parametrize("section", ["Caddy", "HAProxy", "Traefik"])
+def test_new_clients_connect_while_one_of_two_nodes_stops(
+    binary: str, stack: contextlib.ExitStack, tmp_path_factory: pytest.TempPathFactory, section: str
+) -> None:
+    settings = {"WRS_AUTH_TOKEN": API_TOKEN, "WRS_TRUSTED_PROXIES": "127.0.0.1", "WRS_SHARDS": "1"}
+    for key, value in tomllib.loads("".join(examples("proxies.md", "toml", section))).items():
+        settings[f"WRS_{key.upper().replace('-', '_')}"] = value
+    redis = Broker(stack, "redis")
+    stopping, other = (shared_relays.Relay(stack, binary, redis.url, **settings) for _ in range(2))
+    first, second = (SimpleNamespace(port=relay.address.split(":")[1]) for relay in (stopping, other))
+    proxies = {recipe: Proxy(stack, recipe, first, tmp_path_factory.mktemp(recipe), second) for recipe in RECIPES if section.lower() in recipe}
+    for proxy in proxies.values():
+        proxy.await_ready()
+    join_crowd(stack, stopping)
+
+    def connect_until_stopped(proxy: Proxy) -> collections.Counter[int]:
+        """Continues for a second after the exit, when the node refuses connections and a health check may not have noticed."""
+        statuses: collections.Counter[int] = collections.Counter()
+        while time.monotonic() < end:
+            statuses[proxy.handshake_status("/channels/room:new/connect")] += 1
+            time.sleep(0.02)
+        return statuses
+
+    end = time.monotonic() + PATIENCE
+    with ThreadPoolExecutor(len(proxies)) as pool:
+        results = {recipe: pool.submit(connect_until_stopped, proxy) for recipe, proxy in proxies.items()}
+        stopping.stop(signal.SIGTERM)
+        end = time.monotonic() + 1
+    statuses = {recipe: result.result() for recipe, result in results.items()}
+    assert {recipe: set(counts) for recipe, counts in statuses.items()} == {recipe: {101} for recipe in proxies}, statuses
