@@ -1,23 +1,20 @@
-// The agent of docs/guide-stream.md with the packed package: its page in Chromium, and its SQL store under two backend processes and a worker.
+// Follows docs/guide-stream.md to its end, and uses the agent: its page in Chromium, and its SQL store under two backend processes and a worker.
 
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { appendFileSync, mkdirSync, readFileSync } from 'node:fs';
-import { dirname, join, resolve } from 'node:path';
+import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { build } from 'esbuild';
 import { eventually, startBrowser, withoutChromium } from './browser.mjs';
-import { TSCONFIG, blocks } from './guides.mjs';
+import { followChat } from './guides.mjs';
 import { ROOT, createProject } from './installed.mjs';
-import { BINARY, startNode } from './node_of_wrs.mjs';
+import { Reader } from './reader.mjs';
 import { useTransport } from './transports.mjs';
 import { PATIENCE_MS } from './users.mjs';
 
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
-const samplesOf = (name) => ['guide-chat', 'guide-stream'].flatMap((page) => blocks(page, /ts/)).filter((text) => text.startsWith(`// web/src/${name}\n`));
 
-const ENTRY_POINTS = ['app/api/token/route.ts', 'app/api/chat/route.ts', 'worker.ts', 'store.ts'];
 const PAGE = `import { StrictMode } from 'react';
   import { createRoot } from 'react-dom/client';
   import Agent from './web/src/app/agent/page';
@@ -26,57 +23,69 @@ const PAGE = `import { StrictMode } from 'react';
 describe("the guide's agent", { skip: withoutChromium }, () => {
   const children = [];
   let project;
-  let node;
+  let reader;
   let browser;
   let origins;
 
-  function write(name, text) {
-    mkdirSync(dirname(join(project.folder, name)), { recursive: true });
-    project.write(name, text);
-  }
-
   function start(...args) {
-    const secret = (name) => readFileSync(join(project.folder, 'secrets', name), 'utf8').trim();
-    const env = { ...process.env, RELAY_URL: node.origin, WRS_AUTH_TOKEN: secret('api-token'), WRS_JWT_SECRET: secret('jwt') };
+    const secret = (name) => reader.read(`secrets/${name}`).trim();
+    const env = { ...process.env, RELAY_URL: reader.url, WRS_AUTH_TOKEN: secret('api-token'), WRS_JWT_SECRET: secret('jwt') };
     const options = { cwd: project.folder, env, stdio: ['ignore', 'pipe', 'inherit'] };
     children.push(spawn(process.execPath, [join(ROOT, 'tests/browser/agent_backend.mjs'), 'built', ...args], options));
     return children.at(-1);
   }
 
-  before(async () => {
-    project = createProject(['@ai-sdk/react', 'ai', 'libsql', 'zod']);
-    project.run(resolve(BINARY), 'init');
-    appendFileSync(join(project.folder, 'wrs.toml'), `\n${blocks('guide-stream', /toml/)[0]}`);
-    node = await startNode({ WRS_CONFIG: join(project.folder, 'wrs.toml'), WRS_DATA_DIR: join(project.folder, 'data') });
-    for (const name of [...ENTRY_POINTS, 'backend.ts', 'agent.ts', 'app/agent/page.tsx']) {
-      // The tool for Oslo runs until it is stopped.
-      write(`web/src/${name}`, samplesOf(name).at(-1).replace('http://127.0.0.1:8080', node.origin).replace('sleep(5000,', `sleep(city === 'Oslo' ? ${4 * PATIENCE_MS} : 0,`));
-    }
-    write('web/src/memory.ts', samplesOf('store.ts')[0]);
-    write('web/src/app/api/queued/route.ts', samplesOf('app/api/chat/route.ts')[0].replace('  relay,', "$& queue: 'jobs:answers',"));
-    write('web/tsconfig.json', JSON.stringify(TSCONFIG));
-    // These processes keep running after a response, so they need nothing of Next.js.
-    write('node_modules/next/server.ts', 'export function after(work: Promise<unknown>) {}');
-    const outbase = join(project.folder, 'web/src');
-    const entryPoints = [...ENTRY_POINTS, 'app/api/queued/route.ts'].map((name) => join(outbase, name));
-    const external = ['wrs-client', 'ai', 'libsql', 'zod'];
-    await build({ entryPoints, outbase, outdir: join(project.folder, 'built'), bundle: true, platform: 'node', format: 'esm', external, outExtension: { '.js': '.mjs' } });
-    write('app.js', await project.bundle(PAGE));
-    const originOf = async ({ stdout }) => `http://127.0.0.1:${Number((await once(stdout, 'data', { signal: AbortSignal.timeout(PATIENCE_MS) }))[0])}`;
-    origins = await Promise.all([start(), start()].map(originOf));
-    browser = await startBrowser();
-  });
-  after(async () => {
-    for (const child of children) child.kill('SIGKILL');
-    await Promise.all([browser?.close(), node?.stop()]);
-    project?.remove();
-  });
+  async function startBackend() {
+    const [port] = await once(start().stdout, 'data', { signal: AbortSignal.timeout(PATIENCE_MS) });
+    return `http://127.0.0.1:${Number(port)}`;
+  }
 
-  const load = async (id) => (await fetch(`${origins[0]}/api/chat?id=${id}`)).json();
+  function compile(...names) {
+    const outbase = join(project.folder, 'web/src');
+    const entryPoints = ['app/api/token/route.ts', 'app/api/chat/route.ts', ...names].map((name) => join(outbase, name));
+    const external = ['wrs-client', 'ai', 'libsql', 'zod'];
+    return build({ entryPoints, outbase, outdir: join(project.folder, 'built'), bundle: true, platform: 'node', format: 'esm', external, outExtension: { '.js': '.mjs' } });
+  }
+
+  const load = async (id, origin = origins[0]) => (await fetch(`${origin}/api/chat?id=${id}`)).json();
+  const lastTexts = async (id, origin) => (await load(id, origin)).messages.map(({ parts }) => parts.at(-1).text);
   function post(url, id, text) {
     const messages = [{ id: crypto.randomUUID(), role: 'user', parts: [{ type: 'text', text }] }];
     return fetch(url, { method: 'POST', body: JSON.stringify({ id, messages }) }).then(({ status }) => status);
   }
+
+  before(async () => {
+    project = createProject(['@ai-sdk/react', 'ai', 'libsql', 'zod']);
+    reader = new Reader(project.folder);
+    // The tool for Oslo runs until it is stopped.
+    reader.adapt = (code) => code.replace('sleep(5000,', `sleep(city === 'Oslo' ? ${4 * PATIENCE_MS} : 0,`);
+    await followChat(reader);
+    // These processes keep running after a response, so they need nothing of Next.js.
+    reader.write('node_modules/next/server.ts', 'export function after(work: Promise<unknown>) {}');
+    await reader.follow('guide-stream', async (guide) => {
+      await reader.addToConfiguration(await guide.next(/namespaces\.conversations/));
+      await guide.save('web/src/app/agent/page.tsx');
+      reader.write('app.js', await project.bundle(PAGE));
+      await compile();
+      const origin = await startBackend();
+      assert.equal(await post(`${origin}/api/chat`, 'memory', 'weather Rome'), 200);
+      await soon(() => lastTexts('memory', origin), ['weather Rome', 'That is all.']);
+      // The next step replaces this store, whose types are checked too.
+      reader.write('web/src/memory.ts', reader.read('web/src/store.ts'));
+      // The tests start the compiled worker instead.
+      await guide.next(/npx tsx src\/worker\.ts/);
+    });
+    // The route with a queue is a copy, so that the tests can use both.
+    reader.write('web/src/app/api/queued/route.ts', reader.read('web/src/app/api/chat/route.ts').replace('  relay,', "$& queue: 'jobs:answers',"));
+    await compile('app/api/queued/route.ts', 'worker.ts', 'store.ts');
+    origins = await Promise.all([startBackend(), startBackend()]);
+    browser = await startBrowser();
+  });
+  after(async () => {
+    for (const child of children) child.kill('SIGKILL');
+    await Promise.all([browser?.close(), reader?.close()]);
+    project?.remove();
+  });
 
   test('has tabs that agree, on different backends and transports', async () => {
     const uncaught = [];
@@ -114,7 +123,7 @@ describe("the guide's agent", { skip: withoutChromium }, () => {
   });
 
   test('has a store that refuses outdated versions', () => {
-    write('saves.mjs', `import { store } from './built/store.mjs';
+    reader.write('saves.mjs', `import { store } from './built/store.mjs';
       console.log(JSON.stringify([[null, null, 1, 1].map((version, value) => store.save('bob', 'a', value, version)), store.load('bob', 'a'), store.load('ada', 'a')]));`);
     assert.deepEqual(JSON.parse(project.run(process.execPath, 'saves.mjs')), [[true, false, true, false], { version: 2, value: 2 }, null]);
   });
@@ -122,7 +131,7 @@ describe("the guide's agent", { skip: withoutChromium }, () => {
   test('has a worker that runs a waiting prompt', async () => {
     assert.equal(await post(`${origins[1]}/api/queued`, 'queued', 'weather Rome'), 200);
     start('worker');
-    await soon(async () => (await load('queued')).messages.map(({ parts }) => parts.at(-1).text), ['weather Rome', 'That is all.']);
+    await soon(() => lastTexts('queued'), ['weather Rome', 'That is all.']);
   });
 
   test('has the right types', () => { project.run(join(ROOT, 'clients/js/node_modules/.bin/tsc'), '-p', 'web'); });

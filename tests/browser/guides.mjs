@@ -1,16 +1,4 @@
-// The code of the manual's guides, as the files that a reader ends up with.
-
-import assert from 'node:assert/strict';
-import { appendFileSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
-import { ROOT } from './installed.mjs';
-
-// A block that is a file starts with a comment such as `# main.py` or `# Add to main.py`.
-export const FILE = /^(?:#|\/\/) (Add to )?([\w/.]+\.\w+)\n/;
-const COMPONENTS = ['Answer', 'Export', 'Auction', 'Inbox'];
-
-// guide_agent.test.mjs runs these files, which need further packages.
-const AGENT_FILE = /^web\/src\/(agent\.ts|store\.ts|worker\.ts|app\/agent\/|app\/api\/chat\/)/;
+// The steps of the guides that build on one project. Each function calls `tryIt` where its page lets the reader try the result.
 
 export const TSCONFIG = {
   compilerOptions: {
@@ -20,39 +8,65 @@ export const TSCONFIG = {
   include: ['src'],
 };
 
-export function blocks(page, wanted) {
-  const found = readFileSync(join(ROOT, `docs/${page}.md`), 'utf8').matchAll(/^```(\w+)\n([^]*?)^```/gm);
-  return [...found].filter(([, language]) => wanted.test(language)).map(([, , text]) => text);
+function addComponent(reader, name) {
+  reader.edit('web/src/App.tsx', (text) => text.replace('import Chat', `import ${name} from './${name}';\n$&`).replace('<Chat />', `$&<${name} />`));
 }
 
-function edit(path, change) {
-  const before = readFileSync(path, 'utf8');
-  assert.notEqual(change(before), before, path);
-  writeFileSync(path, change(before));
+// Returns the commands that start the Python backends. The project has the files of all three backends.
+export async function followChat(reader, tryIt) {
+  await reader.followQuickStart();
+  reader.write('web/tsconfig.json', JSON.stringify(TSCONFIG));
+  return reader.follow('guide-chat', async (guide) => {
+    const fastApi = await guide.next(/uvicorn main:app/);
+    await reader.run(await guide.next(/startproject/));
+    const django = await guide.next(/runserver/);
+    // The tests bundle the page and the routes with esbuild instead.
+    await guide.next(/npm run dev/);
+    await tryIt?.({ fastApi, django });
+    const lines = await guide.next(/^durable/m);
+    await reader.configure((text) => text.replace('[namespaces.room]\n', `$&${lines}`));
+    return { fastApi, django };
+  });
 }
 
-// `adapt` receives the name and the text of each block. It returns the text to write, or null to skip the block.
-export function writeFiles(folder, adapt) {
-  for (const page of ['guide-chat', 'guide-stream', 'guide-job', 'guide-tasks', 'guide-notify', 'testing']) {
-    for (const block of blocks(page, page === 'testing' ? /python/ : /python|tsx?|js/)) assert.match(block, FILE, 'every sample is a file');
-    for (const block of blocks(page, /./).filter((text) => FILE.test(text))) {
-      const [, isAddition, name] = FILE.exec(block);
-      const text = adapt(name, block);
-      if (text === null || AGENT_FILE.test(name)) continue;
-      mkdirSync(dirname(join(folder, name)), { recursive: true });
-      (isAddition ? appendFileSync : writeFileSync)(join(folder, name), text);
-    }
-  }
-  const imports = COMPONENTS.map((name) => `import ${name} from './${name}';\n`).join('');
-  const elements = COMPONENTS.map((name) => `<${name} />`).join('');
-  edit(join(folder, 'web/src/App.tsx'), (text) => text.replace('import Chat', `${imports}$&`).replace('<Chat />', `$&${elements}`));
+// guide_agent.test.mjs continues with the agent.
+export function followStream(reader) {
+  return reader.followUntil('guide-stream', 'An agent with tools', async (guide) => {
+    await guide.save();
+    addComponent(reader, 'Answer');
+  });
 }
 
-// Makes the guides' changes to the file of `wrs init`.
-export function editConfiguration(folder) {
-  const path = join(folder, 'wrs.toml');
-  edit(path, (text) => text.replace('[namespaces.room]\n', `$&${blocks('guide-chat', /toml/)[0]}`));
-  edit(path, (text) => text.replace(/^queue = .*\n/m, blocks('guide-job', /toml/)[0]));
-  edit(path, (text) => text.replace(/^\[namespaces\.user\]\n(.+\n)+/m, blocks('guide-notify', /toml/)[0]));
-  appendFileSync(path, ['', blocks('guide-stream', /toml/)[0], ...blocks('guide-tasks', /toml/)].join('\n'));
+export function followJob(reader, tryIt) {
+  return reader.follow('guide-job', async (guide) => {
+    const workers = { python: await guide.next(/worker\.py/), node: await guide.next(/worker\.mjs/) };
+    await guide.save('web/src/Export.tsx');
+    addComponent(reader, 'Export');
+    await tryIt?.(workers);
+    const line = await guide.next(/^queue = /);
+    await reader.configure((text) => text.replace(/^queue = .*\n/m, line));
+    await reader.run(await guide.next(/update/));
+  });
+}
+
+// Returns the command that starts the worker.
+export function followTasks(reader, tryIt) {
+  return reader.follow('guide-tasks', async (guide) => {
+    await reader.addToConfiguration(await guide.next(/namespaces\.lot/));
+    const [worker, sell] = [await guide.next(/auction\.py/), await guide.next(/sell\.py/)];
+    addComponent(reader, 'Auction');
+    await tryIt?.({ worker, sell });
+    await reader.addToConfiguration(await guide.next(/namespaces\.questions/));
+    await reader.run(await guide.next(/questions:all/));
+    return worker;
+  });
+}
+
+export function followNotify(reader) {
+  return reader.follow('guide-notify', async (guide) => {
+    const tables = await guide.next(/namespaces\.user/);
+    await reader.configure((text) => text.replace(/^\[namespaces\.user\]\n(.+\n)+/m, tables));
+    await guide.save();
+    addComponent(reader, 'Inbox');
+  });
 }

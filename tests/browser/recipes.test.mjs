@@ -1,17 +1,14 @@
-// Runs docs/recipes.md and examples/recipes on top of the chat guide's project, with FastAPI and in Chromium. Only ports are replaced.
+// Follows the chat guide and then docs/recipes.md with FastAPI, and uses the result in Chromium.
 
 import assert from 'node:assert/strict';
-import { spawn } from 'node:child_process';
-import { appendFileSync, cpSync, mkdirSync, readFileSync } from 'node:fs';
-import { dirname, join, resolve } from 'node:path';
+import { cpSync } from 'node:fs';
 import { after, before, describe, test } from 'node:test';
 import { compileScript, parse } from 'vue/compiler-sfc';
-import { startServer } from '../../clients/js/testing/index.js';
 import { eventually, startBrowser, withoutChromium } from './browser.mjs';
-import { FILE, blocks } from './guides.mjs';
+import { followChat } from './guides.mjs';
 import { ROOT, createProject } from './installed.mjs';
-import { BINARY } from './node_of_wrs.mjs';
-import { freePort } from './ports.mjs';
+import { FILE, Reader } from './reader.mjs';
+import { section, snippets } from './snippets.mjs';
 import { PATIENCE_MS } from './users.mjs';
 
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
@@ -36,33 +33,27 @@ app.mount("/", StaticFiles(directory="public"))`;
 
 describe('the recipes', { skip: withoutChromium }, () => {
   let project;
-  let server;
-  let backend;
+  let reader;
   let browser;
   let origin;
   // Two tabs of Ada and one of Bob, which all tests share.
   let [ada, otherTab, bob] = [];
   const problems = [];
 
-  function append(name, text) {
-    const path = join(project.folder, name);
-    mkdirSync(dirname(path), { recursive: true });
-    appendFileSync(path, text.replace('http://127.0.0.1:8080', server?.url));
+  async function setUp(guide) {
+    cpSync(`${ROOT}examples/recipes`, project.folder, { recursive: true });
+    await reader.addToConfiguration(`${await guide.next(/namespaces\.posts/)}\n${await guide.next(/namespaces\.typing/)}`);
+    const [, element] = /replace `<Chat \/>` with\s`(.+?)`/.exec(section('docs/recipes.md'));
+    reader.edit('web/src/App.tsx', (text) => text.replace('<Chat />', element).replaceAll('Chat', 'Room'));
   }
 
-  async function writeProject() {
-    const sample = (page, name) => blocks(page, /./).find((text) => FILE.exec(text)?.[2] === name);
-    const [, element] = /replace `<Chat \/>` with\s`(.+?)`/.exec(readFileSync(`${ROOT}docs/recipes.md`, 'utf8'));
-    append('web/src/App.tsx', sample('guide-chat', 'web/src/App.tsx').replace('<Chat />', element).replaceAll('Chat', 'Room'));
-    append('main.py', sample('guide-chat', 'main.py'));
-    append('client.js', sample('views', 'client.js'));
-    cpSync(`${ROOT}examples/recipes`, project.folder, { recursive: true });
-    append('posts.py', STATIC_FILES);
-    const component = readFileSync(join(project.folder, 'Messages.vue'), 'utf8');
-    append('Messages.js', compileScript(parse(component).descriptor, { id: 'messages', inlineTemplate: true }).content);
+  async function buildPages() {
+    reader.write('client.js', reader.local(snippets('docs/views.md').find(({ text }) => FILE.exec(text)?.[2] === 'client.js').text));
+    reader.append('posts.py', STATIC_FILES);
+    reader.write('Messages.js', compileScript(parse(reader.read('Messages.vue')).descriptor, { id: 'messages', inlineTemplate: true }).content);
     for (const [name, code] of Object.entries(PAGES)) {
-      append(`public/${name}.js`, await project.bundle(code));
-      append(`public/${name}.html`, `<div id="root"></div><script type="module" src="${name}.js"></script>`);
+      reader.write(`public/${name}.js`, await project.bundle(code));
+      reader.write(`public/${name}.html`, `<div id="root"></div><script type="module" src="${name}.js"></script>`);
     }
   }
 
@@ -89,23 +80,18 @@ describe('the recipes', { skip: withoutChromium }, () => {
 
   before(async () => {
     project = createProject(['vue']);
-    process.env.WRS_BIN = resolve(BINARY);
-    project.run(process.env.WRS_BIN, 'init');
-    append('wrs.toml', blocks('recipes', /toml/).join('\n'));
-    [server, browser] = await Promise.all([startServer({ config: join(project.folder, 'wrs.toml') }), startBrowser()]);
-    await writeProject();
-    const port = String(await freePort());
-    origin = `http://127.0.0.1:${port}`;
-    const env = { ...process.env, RELAY_URL: server.url, WRS_AUTH_TOKEN: server.apiToken, WRS_JWT_SECRET: server.jwtSecret };
-    const words = ['fastapi uvicorn', '-m', 'uvicorn', 'posts:app', '--port', port, '--log-level', 'warning'];
-    backend = spawn(`${ROOT}examples/run-python`, words, { cwd: project.folder, env, stdio: ['ignore', 'ignore', 'inherit'] });
-    await soon(() => fetch(`${origin}/api/token`).then(({ status }) => status, String), 200);
+    reader = new Reader(project.folder);
+    const { fastApi } = await followChat(reader);
+    await reader.follow('recipes', setUp);
+    await buildPages();
+    browser = await startBrowser();
+    origin = reader.backendUrl;
+    await reader.terminal(fastApi.replace('main:app', 'posts:app')).serves(`${origin}/api/token`);
     for (let number = 1; number <= 45; number += 1) await say('bob', String(number));
     [ada, otherTab, bob] = await Promise.all(['ada', 'ada', 'bob'].map((user) => open(user)));
   });
   after(async () => {
-    backend?.kill('SIGKILL');
-    await Promise.all([browser?.close(), server?.stop()]);
+    await Promise.all([browser?.close(), reader?.close()]);
     project?.remove();
     assert.deepEqual(problems, []);
   });
@@ -174,7 +160,7 @@ describe('the recipes', { skip: withoutChromium }, () => {
   });
 
   test('users who cannot publish see each other type, until a pause or the end of the tab', async () => {
-    const refused = await fetch(`${server.url}/channels/posts:lobby/messages?token=${server.token('ada')}`, { method: 'POST', body: '{}' });
+    const refused = await fetch(`${reader.url}/channels/posts:lobby/messages?token=${await reader.jwt('ada')}`, { method: 'POST', body: '{}' });
     assert.equal(refused.status, 403);
     const [tabs, typists] = [[ada, otherTab, bob], 'p:has-text("is typing")'];
     // The users keep typing, so that no indicator expires on a slow machine.
@@ -190,8 +176,8 @@ describe('the recipes', { skip: withoutChromium }, () => {
   test('the Vue component follows its room, and leaves the others', async () => {
     const page = await open('ada', 'vue');
     const enter = (name) => page.evaluate((value) => { globalThis.room.value = value; }, name);
-    const present = () => Promise.all(['one', 'two'].map(async (name) => (await server.relay.request('GET', `/channels/room:${name}/presence`)).data.length));
-    for (const name of ['one', 'two']) await server.relay.publish(`room:${name}`, `in ${name}`);
+    const present = () => Promise.all(['one', 'two'].map(async (name) => (await reader.relay.request('GET', `/channels/room:${name}/presence`)).data.length));
+    for (const name of ['one', 'two']) await reader.relay.publish(`room:${name}`, `in ${name}`);
     for (const [name, messages, counts] of [['one', ['in one'], [1, 0]], ['two', ['in two'], [0, 1]], [null, [], [0, 0]], ['one', ['in one'], [1, 0]]]) {
       await enter(name);
       await shows(page, 'p', messages);

@@ -1,26 +1,25 @@
-// Runs the code of the guide to live data, with PHP, and the Vue and Svelte samples of the manual. Only ports are replaced.
+// Follows the guide to live data, with PHP, and runs the Vue and Svelte samples of the manual.
 
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { appendFileSync, mkdirSync, symlinkSync } from 'node:fs';
-import { join, resolve } from 'node:path';
+import { symlinkSync } from 'node:fs';
+import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { compile as compileSvelte } from 'svelte/compiler';
 import { compileScript, parse as parseVue } from 'vue/compiler-sfc';
 import { eventually, startBrowser, withoutChromium } from './browser.mjs';
 import { openGate } from './gate.mjs';
-import { blocks } from './guides.mjs';
 import { ROOT, createProject } from './installed.mjs';
-import { BINARY, startNode } from './node_of_wrs.mjs';
-import { freePort } from './ports.mjs';
+import { FILE, Reader } from './reader.mjs';
+import { snippets } from './snippets.mjs';
 import { PATIENCE_MS, startSite } from './users.mjs';
 
 const soon = (read, wanted) => eventually(read, wanted, PATIENCE_MS);
 const MANUAL_URL = 'http://127.0.0.1:8080';
 
-// The samples of a page, each of which names its file in its first line.
-const filesOf = (page) => blocks(page, /^(php|js|html|vue|svelte)$/).map((text) => [/^(?:<\?php \/\/|\/\/|<!--) (\S+)/.exec(text)[1], text]);
+// The samples of views.md, by the name of their file.
+const SAMPLES = Object.fromEntries(snippets('docs/views.md').filter(({ text }) => FILE.test(text)).map(({ text }) => [FILE.exec(text)[2], text]));
 
 describe('the samples of views', { skip: withoutChromium }, () => {
   let project;
@@ -28,38 +27,22 @@ describe('the samples of views', { skip: withoutChromium }, () => {
   // The pages and the backend reach wrs through separate proxies, so that each path can fail.
   let pageGate;
   let backendGate;
-  let backend;
+  let reader;
   let origin;
   let variables;
-  const startWrs = () => startNode({ WRS_CONFIG: join(project.folder, 'wrs.toml'), WRS_SHARDS: '1' });
-  const write = ([name, text]) => project.write(name, text.replace(MANUAL_URL, pageGate.origin));
-  const wrs = (...words) => project.run(resolve(BINARY), ...words).trim();
 
   before(async () => {
     project = createProject();
-    wrs('init');
-    appendFileSync(join(project.folder, 'wrs.toml'), blocks('guide-live', /toml/)[0]);
-    const node = await startWrs();
-    [pageGate, backendGate, browser] = await Promise.all([openGate(node), openGate(node), startBrowser()]);
-    mkdirSync(join(project.folder, 'public'));
-    // Written in reverse, each file has its first version.
-    for (const file of [...filesOf('guide-live').reverse(), ...filesOf('views')]) write(file);
+    reader = new Reader(project.folder);
+    await reader.followQuickStart();
+    origin = reader.backendUrl;
+    [pageGate, backendGate, browser] = await Promise.all([openGate({ origin: reader.url }), openGate({ origin: reader.url }), startBrowser()]);
+    reader.adapt = (code) => code.replace(MANUAL_URL, code.includes('RELAY_URL=') ? backendGate.origin : pageGate.origin);
+    reader.write('client.js', reader.local(SAMPLES['client.js']));
     for (const name of ['vue', 'svelte']) symlinkSync(join(ROOT, 'tests/browser/node_modules', name), join(project.folder, 'node_modules', name));
-
-    const [install, start] = blocks('guide-live', /^sh$/);
-    // The project already has the result of `npm pack`.
-    project.run('bash', '-ec', install.replace(/^npm pack .*/, ''));
-    origin = `http://127.0.0.1:${await freePort()}`;
-    const lines = start.replace(MANUAL_URL, backendGate.origin).replace('127.0.0.1:8000', new URL(origin).host).trim().split('\n');
-    const command = lines.pop();
-    variables = lines.join('; ');
-    backend = spawn('bash', ['-ec', `${variables}; exec ${command}`], { cwd: project.folder, stdio: 'ignore' });
-    await soon(() => fetch(origin).then(({ status }) => status, String), 200);
   });
   after(async () => {
-    backend?.kill();
-    await Promise.all([browser?.close(), pageGate?.close(), backendGate?.close()]);
-    await pageGate?.node.stop();
+    await Promise.all([browser?.close(), pageGate?.close(), backendGate?.close(), reader?.close()]);
     project?.remove();
   });
 
@@ -101,15 +84,14 @@ describe('the samples of views', { skip: withoutChromium }, () => {
     return { ada, bob, eve, loads };
   }
 
-  test('the dashboard reloads for each message', async (t) => {
+  async function reloadForEachMessage(t) {
     const { eve, loads } = await useDashboard(t);
     assert.ok(loads >= 2, `${loads} loads`);
     const token = await eve.evaluate(async () => (await fetch('api.php/token')).json());
     assert.equal((await fetch(`${pageGate.origin}/channels/tenant:acme:deals/messages?token=${token}`)).status, 403);
-  });
+  }
 
-  test('the dashboard applies versions, survives a failed publish and a restart, and logs out every tab', async (t) => {
-    write(filesOf('guide-live').findLast(([name]) => name === 'public/deals.js'));
+  async function applyVersions(t) {
     const { ada, bob, loads } = await useDashboard(t);
     assert.equal(loads, 0);
 
@@ -121,12 +103,11 @@ describe('the samples of views', { skip: withoutChromium }, () => {
     assert.equal(await republish(), 0);
     await shows(bob, ['Anvils: open']);
 
-    await pageGate.node.kill();
+    await reader.stopWrs('SIGKILL');
     await press(ada, 'Anvils', 'Win');
     await shows(ada, ['Anvils: won'], 'Updating');
     await shows(bob, ['Anvils: open'], 'Updating');
-    pageGate.node = await startWrs();
-    backendGate.node = pageGate.node;
+    await reader.startWrs();
     for (const page of [ada, bob]) await page.evaluate(() => dispatchEvent(new Event('online')));
     await shows(bob, ['Anvils: won']);
 
@@ -135,9 +116,9 @@ describe('the samples of views', { skip: withoutChromium }, () => {
     await ada.getByRole('button', { name: 'Log out' }).click();
     for (const page of [ada, otherTab]) await shows(page, [], 'You are logged out.');
     await shows(bob, ['Anvils: won']);
-  });
+  }
 
-  test('a large row and a refused tenant keep no other change from being republished', async (t) => {
+  async function republishPastFailures(t) {
     const eve = await open(t, `${origin}/?user=eve`);
     await shows(eve, []);
     const sql = (statement) => JSON.parse(project.run('php', '-r', 'require "database.php"; echo json_encode(query($argv[1]));', statement));
@@ -147,9 +128,9 @@ describe('the samples of views', { skip: withoutChromium }, () => {
     assert.deepEqual([await republish(), sql('SELECT id FROM deals WHERE published < version')], [1, [{ id: 'refused' }]]);
     await shows(eve, ['Loaded: open']);
     sql('DELETE FROM deals');
-  });
+  }
 
-  test('neither a repeated form nor an outdated tab changes a deal', async (t) => {
+  async function repeatChanges(t) {
     const eve = await open(t, `${origin}/?user=eve`);
     await shows(eve, []);
     const alerts = [];
@@ -164,12 +145,25 @@ describe('the samples of views', { skip: withoutChromium }, () => {
     await outdated.evaluate((button) => button.onclick());
     assert.deepEqual(alerts, Array(2).fill('Error: A newer version of this deal is already saved.'));
     await shows(eve, []);
-  });
+  }
+
+  test('the guide to live data', (t) => reader.follow('guide-live', async (guide) => {
+    await reader.addToConfiguration(await guide.next(/namespaces\.tenant/));
+    // The project already has the result of `npm pack`.
+    await reader.run(await guide.next(/wrs-store\.js/));
+    const start = await guide.next(/^php .* -S /m);
+    variables = start.match(/^export .*/gm).join('; ');
+    await reader.terminal(start).serves(origin);
+    await t.test('the dashboard reloads for each message', reloadForEachMessage);
+    await guide.save();
+    await t.test('the dashboard applies versions, survives a failed publish and a restart, and logs out every tab', applyVersions);
+    await t.test('a large row and a refused tenant keep no other change from being republished', republishPastFailures);
+    await t.test('neither a repeated form nor an outdated tab changes a deal', repeatChanges);
+  }));
 
   test('the Vue and Svelte components share a room, and unsubscribe when they unmount', async (t) => {
-    const samples = Object.fromEntries(filesOf('views'));
-    project.write('RoomVue.js', compileScript(parseVue(samples['Room.vue']).descriptor, { id: 'room', inlineTemplate: true }).content);
-    project.write('RoomSvelte.js', compileSvelte(samples['Room.svelte'], { name: 'Room' }).js.code);
+    project.write('RoomVue.js', compileScript(parseVue(SAMPLES['Room.vue']).descriptor, { id: 'room', inlineTemplate: true }).content);
+    project.write('RoomSvelte.js', compileSvelte(SAMPLES['Room.svelte'], { name: 'Room' }).js.code);
     const scripts = {
       vue: `import { createApp } from 'vue'; import Room from './RoomVue.js';
         const app = createApp(Room); app.mount('main'); globalThis.leave = () => app.unmount();`,
@@ -180,7 +174,7 @@ describe('the samples of views', { skip: withoutChromium }, () => {
     t.after(() => sites.forEach((site) => site.close()));
     for (const [name, code] of Object.entries(scripts)) {
       const script = await project.bundle(code);
-      const token = wrs('--config', 'wrs.toml', 'jwt', name);
+      const token = await reader.jwt(name);
       const site = await startSite({
         '/': () => ['text/html', '<main></main><script type="module" src="/app.js"></script>'],
         '/app.js': () => ['text/javascript', script],
@@ -193,13 +187,13 @@ describe('the samples of views', { skip: withoutChromium }, () => {
     }
     for (const page of pages) await soon(() => page.locator('p').allTextContents(), ['vue: hello', 'svelte: hello']);
     for (const page of pages) await page.evaluate(() => globalThis.leave());
-    const presence = `${pageGate.origin}/channels/room:lobby/presence?token=${wrs('--config', 'wrs.toml', 'jwt', 'ada')}`;
+    const presence = `${pageGate.origin}/channels/room:lobby/presence?token=${await reader.jwt('ada')}`;
     await soon(async () => (await (await fetch(presence)).json()).data, []);
   });
 
   test('the Svelte component opens nothing when a server renders it', () => {
     project.write('package.json', '{ "type": "module" }');
-    project.write('RoomServer.js', compileSvelte(Object.fromEntries(filesOf('views'))['Room.svelte'], { name: 'Room', generate: 'server' }).js.code);
+    project.write('RoomServer.js', compileSvelte(SAMPLES['Room.svelte'], { name: 'Room', generate: 'server' }).js.code);
     project.write('render.js', `import { render } from 'svelte/server'; import Room from './RoomServer.js'; import { client } from './client.js';
       const { body } = render(Room);
       setTimeout(() => { console.log(body.includes('Say hello'), client.relay); client.close(); });`);

@@ -1,4 +1,4 @@
-"""Builds the application of docs/django.md from its samples, and runs it on PostgreSQL with the package's wheel.
+"""Follows docs/django.md, and runs its application on PostgreSQL with the package's wheel.
 
 WRS_TEST_PYTHON selects the application's interpreter, and thereby its version of Django.
 """
@@ -16,15 +16,12 @@ import psycopg
 import pytest
 import requests
 from postgres import Postgres
-from processes import PATIENCE, ROOT, Process, eventually, installed, reserve_port
-from test_docs import examples
+from processes import PATIENCE, ROOT, Process, eventually, installed
+from reader import Reader
 from wrs_client import Relay, RelayError
 
 PYTHON = os.environ.get("WRS_TEST_PYTHON", sys.executable)
 PACKAGE = ROOT / "clients/python"
-_, CREATE, VARIABLES, MIGRATE, WORKER, TEST, DEPLOYED_WORKER = examples("django.md", "sh")
-[SCHEDULE] = examples("django.md", "toml")
-FILE = re.compile(r"(?:#|<!--) (Add to )?(\S+)")
 IMPORTS = "jobs:imports"
 
 LOG_IN = """
@@ -64,40 +61,33 @@ class Site:
     def __init__(self, stack, folder, binary, wheel):
         self.folder, self.database = folder, Postgres(stack)
         self._variables = {"PATH": f"{os.path.dirname(PYTHON)}:{os.environ['PATH']}", "PYTHONPATH": str(wheel), "WRS_BIN": binary}
-        self._start_wrs(stack, binary)
-        self.run(CREATE)
-        self._write_samples()
-        self.run(MIGRATE)
-        self._cookies = {"sessionid": self.shell(LOG_IN)}
-        port = reserve_port(stack)
-        self._address = f"http://127.0.0.1:{port}/"
-        self.start(stack, f"python -u manage.py runserver --noreload {port}").logged("Quit the server")
+        reader = Reader(stack, binary, folder)
+        self.url, self._address = reader.url, f"http://127.0.0.1:{reader.backend_port}/"
+        self.relay = stack.enter_context(Relay(reader.url, reader.token))
+        self._exports = ""
+        with reader.follow("django") as guide:
+            self.run(guide.next("startproject"))
+            self._exports = guide.next("export RELAY_URL")
+            self._use_postgres()
+            self.run(guide.next("migrate"))
+            self.worker = guide.next("wrs_worker")
+            self._cookies = {"sessionid": self.shell(LOG_IN)}
+            self.start(stack, f"python -u manage.py runserver --noreload {reader.backend_port}").logged("Quit the server")
+            with ExitStack() as terminal:
+                self.start(terminal, self.worker)
+                self.succeeded(self.upload("first"))
+            reader.add_to_configuration(guide.next("[schedules.cleanup]").replace("0 3 * * *", "* * * * *"))
+            self.test, self.deployed_worker = guide.next("manage.py test"), guide.next("--processes")
 
-    def _start_wrs(self, stack, binary):
-        subprocess.run([binary, "init"], cwd=self.folder, check=True)
-        config = self.folder / "wrs.toml"
-        config.write_text(config.read_text() + SCHEDULE.replace("0 3 * * *", "* * * * *"))
-        node = Process(stack, [binary, "--config", str(config), "--port-api", "0", "--port-node", "0", "--shards", "1"])
-        self.url = node.logged(r"listening on (http://127\.0\.0\.1:\d+)")[1]
-        self.relay = stack.enter_context(Relay(self.url, (self.folder / "secrets/api-token").read_text()))
-
-    def _write_samples(self):
-        for sample in examples("django.md", "python") + examples("django.md", "html"):
-            is_addition, name = FILE.match(sample).groups()
-            (self.folder / name).parent.mkdir(exist_ok=True)
-            with (self.folder / name).open("a" if is_addition else "w") as file:
-                file.write(self._local(sample))
+    def _use_postgres(self):
         host = psycopg.conninfo.conninfo_to_dict(self.database.url)["host"]
         # Only a persistent connection can be broken by a restart between two tasks.
         database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "test", "HOST": host, "CONN_MAX_AGE": None}
         with (self.folder / "mysite/settings.py").open("a") as file:
             file.write(f"DATABASES['default'] = {database!r}\n")
 
-    def _local(self, sample):
-        return sample.replace("http://127.0.0.1:8080", self.url)
-
     def _bash(self, stack, commands, folder):
-        return Process(stack, ["env", f"--chdir={folder or self.folder}", "bash", "-ec", self._local(VARIABLES) + commands], self._variables)
+        return Process(stack, ["env", f"--chdir={folder or self.folder}", "bash", "-ec", self._exports + commands], self._variables)
 
     def start(self, stack, command, folder=None):
         return self._bash(stack, f"exec {command}", folder)
@@ -182,12 +172,12 @@ def test_the_wheel_has_every_module(wheel):
 
 
 def test_the_sample_of_a_test(site):
-    output = site.run(TEST)
+    output = site.run(site.test)
     assert "Ran 1 test" in output and "no issues" in output
 
 
 def test_the_page_shows_an_import(site, stack):
-    site.start(stack, WORKER)
+    site.start(stack, site.worker)
     assert site.succeeded(site.upload("ada", "bob")).result == 2
     script = re.search(r'<script type="module">(.*)</script>', site.request("GET"), re.DOTALL)[1]
     (site.folder / "wrs.mjs").write_bytes(requests.get(f"{site.url}/wrs.js", timeout=PATIENCE).content)
@@ -197,7 +187,7 @@ def test_the_page_shows_an_import(site, stack):
 
 def test_one_worker_through_a_restart_of_the_database_a_crash_and_a_deployment(site, stack, tmp_path):
     # The deployment must not depend on how quickly the new worker starts.
-    worker = site.start(stack, DEPLOYED_WORKER.replace("--stop-timeout 15", "--stop-timeout 600"))
+    worker = site.start(stack, site.deployed_worker.replace("--stop-timeout 15", "--stop-timeout 600"))
     with site.blocked_import("beside-crash") as healthy:
         crashed = site.succeeded(site.enqueue_from("crashing", CRASHING_TASK))
     assert (crashed.attempts, "SIGKILL" in crashed.error, site.succeeded(healthy).attempts) == (2, True, 1)
@@ -209,14 +199,14 @@ def test_one_worker_through_a_restart_of_the_database_a_crash_and_a_deployment(s
     site.succeeded(interrupted)
     assert site.count("during-restart") == 1
 
-    release = shutil.copytree(site.folder, tmp_path / "release", ignore=shutil.ignore_patterns("data"))
+    release = shutil.copytree(site.folder, tmp_path / "release", symlinks=True, ignore=shutil.ignore_patterns("data"))
     with site.blocked_import("during-deployment") as running:
         attempts = site.relay.task(IMPORTS, running).attempts
         new = site.enqueue_from("added", NEW_TASK, release)
         site.wait_for_error(new, "ModuleNotFoundError", "jobs:default")
         worker.process.terminate()
         worker.logged("Stopping")
-        site.start(stack, WORKER, release)
+        site.start(stack, site.worker, release)
         assert site.succeeded(new, "jobs:default").result == "new"
     assert (worker.process.wait(PATIENCE), site.succeeded(running).attempts, site.count("during-deployment")) == (0, attempts, 1)
 
@@ -230,7 +220,7 @@ def test_a_hung_task_is_killed_and_retried(site, stack):
 
 
 def test_only_wrs_and_managers_start_the_task_of_a_schedule(site, stack):
-    site.start(stack, WORKER)
+    site.start(stack, site.worker)
 
     def sender(queue):
         site.relay.request("PUT", f"/channels/{queue}", {})

@@ -1,6 +1,7 @@
-"""Runs docs/outbox.md as printed, on a real PostgreSQL."""
+"""Follows docs/outbox.md, on a real PostgreSQL."""
 
 import json
+import re
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -8,27 +9,35 @@ from typing import Any
 
 import psycopg
 import pytest
-from durable_node import API_TOKEN, DurableNode
 from postgres import Postgres
 from processes import ROOT, Process, eventually
-from test_docs import examples
+from reader import Reader
 
-SCHEMA, TRANSACTION = examples("outbox.md", "sql")
-[FORWARDER] = examples("outbox.md", "python")
-NAMESPACES = {
-    "jobs": {"pattern": "work-queue"},
-    "small": {"pattern": "work-queue", "queue": {"bytes": "4KiB"}},
-    "tenants": {"pattern": "work-queue", "queue": {"groupSize": 1}},
-}
+# These queues are full sooner than those of `wrs init`.
+NAMESPACES = """
+[namespaces.small]
+pattern = "work-queue"
+queue = { bytes = "4KiB" }
+
+[namespaces.tenants]
+pattern = "work-queue"
+queue = { groupSize = 1 }
+"""
 INSERT = "INSERT INTO outbox (channel, data) VALUES (%s, %s)"
 
 
 class Outbox:
     """The database and the wrs node, which all tests share."""
 
-    def __init__(self, database: Postgres, node: DurableNode) -> None:
-        self.database, self.node = database, node
-        self.query(f"{SCHEMA} CREATE TABLE orders AS SELECT 1042 AS id, false AS paid")
+    def __init__(self, database: Postgres, reader: Reader) -> None:
+        self.database, self.reader = database, reader
+        self.query("CREATE TABLE orders AS SELECT 1042 AS id, false AS paid")
+        with reader.follow("outbox") as guide:
+            self.query(guide.next("CREATE TABLE outbox"))
+            self.query(guide.next("COMMIT"))
+            self._command = guide.next("python forward.py")
+        self._forwarder = (reader.folder / "forward.py").read_text()
+        reader.add_to_configuration(NAMESPACES)
 
     def query(self, statement: str, *values: object) -> list[Any]:
         """Commits a statement, and returns the first column of its result."""
@@ -47,9 +56,13 @@ class Outbox:
         connection.execute(statement, values)
         return connection
 
-    def start_forwarder(self, stack: ExitStack, name: str = "forwarder", code: str = FORWARDER) -> Process:
-        settings = {"RELAY_URL": self.node.url, "WRS_AUTH_TOKEN": API_TOKEN, "DATABASE_URL": self.database.url, "PGAPPNAME": name}
-        return Process(stack, [sys.executable, "-Bc", code], settings | {"PYTHONPATH": str(ROOT / "clients/python")})
+    def start_forwarder(self, stack: ExitStack, name: str = "forwarder", batch: int = 1000) -> Process:
+        assert "LIMIT 1000" in self._forwarder
+        (self.reader.folder / "forward.py").write_text(self._forwarder.replace("LIMIT 1000", f"LIMIT {batch}"))
+        command = re.sub("DATABASE_URL=.*", f"DATABASE_URL='{self.database.url}'", self._command).replace("python ", f"exec '{sys.executable}' -B ")
+        forwarder = self.reader.terminal(f"export PGAPPNAME={name} PYTHONPATH='{ROOT}/clients/python'\n{command}")
+        stack.callback(forwarder.stop)
+        return forwarder
 
     def wait_for(self, statement: str, expected: list[Any]) -> None:
         eventually(lambda: self.query(statement) == expected, lambda: self.query(statement))
@@ -58,26 +71,25 @@ class Outbox:
         self.wait_for("SELECT data FROM outbox", [])
 
     def tasks(self, queue: str) -> list[Any]:
-        return [json.loads(task["data"]) for task in self.node.call("GET", f"/channels/{queue}/tasks?state=ready")]
+        return [json.loads(task["data"]) for task in self.reader.api("GET", f"/channels/{queue}/tasks?state=ready")]
 
 
 @pytest.fixture(scope="module")
 def outbox(binary: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Outbox]:
     with ExitStack() as stack:
-        yield Outbox(Postgres(stack), DurableNode(stack, binary, tmp_path_factory.mktemp("outbox"), NAMESPACES))
+        yield Outbox(Postgres(stack), Reader(stack, binary, tmp_path_factory.mktemp("outbox")))
 
 
 def test_a_late_commit_is_published_and_a_rollback_is_not(stack: ExitStack, outbox: Outbox) -> None:
     late, rolled_back = (outbox.begin(stack, INSERT, "jobs:mail", data) for data in "12")
-    outbox.query(TRANSACTION)
+    outbox.insert("jobs:mail", 3)
     outbox.start_forwarder(stack)
     outbox.wait_until_empty()
-    [task] = outbox.node.call("GET", "/channels/jobs:mail/tasks?state=ready")
-    assert task["group"] == "customer-42"
+    assert [task.get("group") for task in outbox.reader.api("GET", "/channels/jobs:mail/tasks?state=ready")] == ["customer-42", None]
     rolled_back.rollback()
     late.commit()
     outbox.wait_until_empty()
-    assert outbox.tasks("jobs:mail") == [{"order": 1042}, 1]
+    assert outbox.tasks("jobs:mail") == [{"order": 1042}, 3, 1]
 
 
 def test_kills_between_a_publish_and_its_delete_lose_and_repeat_nothing(stack: ExitStack, outbox: Outbox) -> None:
@@ -101,14 +113,13 @@ def test_kills_between_a_publish_and_its_delete_lose_and_repeat_nothing(stack: E
     outbox.wait_for(blocked, ["standby"])
     assert outbox.tasks("jobs:kills") == list(range(6))
 
-    outbox.node.kill()
+    outbox.reader.server.stop()
     outbox.database.crash()
     eventually(standby.process.poll, lambda: "a forwarder that has lost its lock must exit with an error")
     outbox.database.start()
     # The smaller limit makes the remaining rows take several batches.
-    assert "LIMIT 1000" in FORWARDER
-    outbox.start_forwarder(stack, code=FORWARDER.replace("LIMIT 1000", "LIMIT 3")).logged("Cannot publish to 'jobs:kills'")
-    outbox.node.start()
+    outbox.start_forwarder(stack, batch=3).logged("Cannot publish to 'jobs:kills'")
+    outbox.reader.start_wrs()
     outbox.wait_until_empty()
     assert outbox.tasks("jobs:kills") == list(range(10))
 
@@ -130,12 +141,12 @@ def test_a_full_group_blocks_only_itself_and_keeps_its_order(stack: ExitStack, o
     for number, group in enumerate(["a", "a", "a", "a", "b", "b", None, "c"]):
         outbox.query("INSERT INTO outbox (channel, data, task_group) VALUES ('tenants:1', %s, %s)", str(number), group)
     # The rows of the full group fill a whole batch.
-    outbox.start_forwarder(stack, code=FORWARDER.replace("LIMIT 1000", "LIMIT 3")).logged("The group 'b' of 'tenants:1' is full")
+    outbox.start_forwarder(stack, batch=3).logged("The group 'b' of 'tenants:1' is full")
     outbox.wait_for("SELECT data FROM outbox ORDER BY number", [1, 2, 3, 5])
     assert outbox.tasks("tenants:1") == [0, 4, 6, 7]
-    outbox.node.call("PATCH", "/channels/tenants:1", json={"queue": {"groupSize": 10}})
+    outbox.reader.api("PATCH", "/channels/tenants:1", json={"queue": {"groupSize": 10}})
     outbox.wait_until_empty()
-    assert [json.loads(task["data"]) for task in outbox.node.call("GET", "/channels/tenants:1/tasks?state=blocked&group=a")] == [1, 2, 3]
+    assert [json.loads(task["data"]) for task in outbox.reader.api("GET", "/channels/tenants:1/tasks?state=blocked&group=a")] == [1, 2, 3]
 
 
 def test_long_numbers_are_not_rounded(stack: ExitStack, outbox: Outbox) -> None:
@@ -143,4 +154,4 @@ def test_long_numbers_are_not_rounded(stack: ExitStack, outbox: Outbox) -> None:
     outbox.query(INSERT, "jobs:exact", data)
     outbox.start_forwarder(stack)
     outbox.wait_until_empty()
-    assert [task["data"] for task in outbox.node.call("GET", "/channels/jobs:exact/tasks?state=ready")] == [data]
+    assert [task["data"] for task in outbox.reader.api("GET", "/channels/jobs:exact/tasks?state=ready")] == [data]

@@ -6,7 +6,6 @@ Only the ports and the location of wrs.js are replaced.
 import contextlib
 import json
 import pathlib
-import re
 import signal
 import sqlite3
 import subprocess
@@ -14,15 +13,14 @@ import sys
 import tempfile
 
 import pytest
-import requests
 from gateways import HERE
-from processes import PATIENCE, Process, eventually, reserve_port
+from processes import PATIENCE, eventually
+from reader import Reader
 from test_docs import Line, examples
 from websockets.sync.client import connect
 
 CLIENTS = HERE.parents[1] / "clients"
 ROOM = "room:acme:general"
-TENANTS = "A multi-tenant backend"
 
 
 @pytest.fixture(scope="module")
@@ -44,63 +42,36 @@ def project(tmp_path_factory):
     return folder
 
 
-class Reader:
-    """Follows the manual in a folder of its own, starting with the server of backend.md, or with that of its tenants."""
+class PackageReader(Reader):
+    """Runs samples with the installed packages."""
 
-    def __init__(self, stack, binary, project, has_tenants=False):
-        self.stack = stack
+    def __init__(self, stack, binary, project):
+        super().__init__(stack, binary, pathlib.Path(tempfile.mkdtemp(dir=project)))
         self.project = project
-        self.relay = int(reserve_port(stack))
-        self.backend = int(reserve_port(stack))
-        self.folder = pathlib.Path(tempfile.mkdtemp(dir=project))
-        (self.folder / "wrs").symlink_to(binary)
-        script = "".join(self.sample(page, "Start the server", "sh") for page in ("quickstart.md", "backend.md"))
-        if has_tenants:
-            script = script.replace("wrs --config wrs.toml &\n", "")
-            script += f"cat >wrs.toml <<'END'\n{self.sample('backend.md', TENANTS, 'toml')}END\n{self.sample('backend.md', TENANTS, 'sh')}"
-        self.server = self.terminal(f"{script}export -p >exported; echo started; wait")
-        self.server.logged("started\n")
-        eventually(lambda: self.call("GET", self.relay, "/readyz"), lambda: self.server.lines)
 
-    def samples(self, page, heading, language):
-        return [self.with_ports(text) for text in examples(page, language, heading)]
-
-    def with_ports(self, text):
-        ports = {"8080": str(self.relay), "8000": str(self.backend)}
-        return re.sub("8080|8000", lambda found: ports[found[0]], text)
+    def export_secrets(self):
+        """The reference pages start from the server of backend.md."""
+        self.run(self.sample("backend.md", "Start the server", "sh"))
 
     def sample(self, page, heading, language):
-        [text] = self.samples(page, heading, language)
-        return text
+        [text] = examples(page, language, heading)
+        return self.local(text)
 
-    def terminal(self, commands):
-        script = f'cd "{self.folder}"; PATH=$PWD:$PATH; touch exported; source exported\n{commands}'
-        return Process(self.stack, ["bash", "--norc", "-ec", script], {"WRS_API_PORT": str(self.relay), "WRS_NODE_PORT": "0"})
-
-    def run(self, language, program):
+    def start(self, language, program):
         command = {"python": f"{self.project}/venv/bin/python -", "js": "node --input-type=module"}[language]
         return self.terminal(f"exec {command} <<'END'\n{program}END")
 
-    def output(self, process):
-        assert process.process.wait(PATIENCE) == 0, process.lines
-        process.reader.join()
-        return "".join(process.lines).strip()
-
-    def call(self, method, port, path, **options):
-        with contextlib.suppress(requests.ConnectionError):
-            return requests.request(method, f"http://127.0.0.1:{port}{path}", timeout=PATIENCE, **options)
-
     def user(self, name, org, *channels):
         """Connects and subscribes. Returns the socket, and the event or error code for each channel."""
-        token = self.output(self.terminal(f"""wrs jwt {name} --claims '{{"org":"{org}"}}'"""))
-        client = self.stack.enter_context(connect(f"ws://127.0.0.1:{self.relay}/connect?token={token}"))
+        token = self.run(f"""wrs jwt {name} --claims '{{"org":"{org}"}}'""")
+        client = self.stack.enter_context(connect(f"ws://127.0.0.1:{self.port}/connect?token={token}"))
         assert receive(client)["event"] == "hello"
         results = [ask(client, op="subscribe", channel=channel) for channel in channels]
         return client, [result.get("code", result["event"]) for result in results]
 
     def start_backend(self, language, program):
-        backend = self.run(language, program)
-        eventually(lambda: self.call("GET", self.backend, "/online/acme"), lambda: backend.lines)
+        backend = self.start(language, program)
+        eventually(lambda: self.call("GET", self.backend_port, "/online/acme"), lambda: backend.lines)
         return backend
 
     def archived(self):
@@ -127,65 +98,81 @@ def test_both_packages_have_their_types_and_licences(project):
 @pytest.mark.parametrize("language", ["python", "js"])
 def test_the_reference(stack, binary, project, language):
     assert len(examples("packages.md", language)) == 3, "every sample is run"
-    reader = Reader(stack, binary, project)
+    reader = PackageReader(stack, binary, project)
+    reader.export_secrets()
     headings = ["Send and follow messages", "Run a worker", "Sign tokens"]
-    follower, worker, signer = (reader.run(language, reader.sample("packages.md", heading, language)) for heading in headings)
+    follower, worker, signer = (reader.start(language, reader.sample("packages.md", heading, language)) for heading in headings)
     follower.logged("ada hello\n")
-    reader.call("POST", reader.relay, f"/channels/room:lobby/messages?token={reader.output(signer)}", data="again")
+    reader.call("POST", reader.port, f"/channels/room:lobby/messages?token={reader.output(signer)}", data="again")
     follower.logged("ada again\n")
 
     api = {"Authorization": f"Bearer {(reader.folder / 'secrets/api-token').read_text().strip()}"}
     for headers in (api, api | {"WRS-User": "ada"}):
-        reader.call("POST", reader.relay, "/channels/jobs:questions/messages", data="why?", headers=headers).raise_for_status()
-    read = lambda path: [entry["data"] for entry in reader.call("GET", reader.relay, f"/channels/{path}", headers=api).json()["data"]]
+        reader.call("POST", reader.port, "/channels/jobs:questions/messages", data="why?", headers=headers).raise_for_status()
+    read = lambda path: [entry["data"] for entry in reader.call("GET", reader.port, f"/channels/{path}", headers=api).json()["data"]]
     eventually(lambda: (read("user:ada/messages"), read("jobs:questions/dead")) == (["WHY?"], ["why?"]), lambda: worker.lines)
     worker.process.send_signal(signal.SIGINT)
     assert reader.output(worker) == ""
 
 
-def test_the_backend_grants_rights_and_its_clients_resume(stack, binary, project):
-    reader = Reader(stack, binary, project)
-    python = lambda heading: reader.run("python", reader.sample("backend.md", heading, "python"))
-    tokens = python("Issue tokens")
-    eventually(lambda: reader.call("GET", reader.backend, "/token?user=ada"), lambda: tokens.lines)
-    (reader.folder / "wrs.mjs").write_bytes(reader.call("GET", reader.relay, "/wrs.js").content)
-
-    def page(user, port):
-        script = reader.sample("backend.md", "Connect from the page", "js").replace(f"http://127.0.0.1:{reader.relay}/wrs.js", "./wrs.mjs")
-        return reader.run("js", script.replace(f":{reader.relay}", f":{port}").replace("user=ada", f"user={user}"))
-
-    line = Line(reader.relay)
-    ada, bob = page("ada", reader.relay), page("bob", line.port)
-    bob.logged("may-not-send\n")
-    for user in (ada, bob):
-        user.logged("ada: hello\n")
-
-    line.cut()
-    reader.output(python("Publish from the backend"))
-    line.is_up.set()
-    bob.logged("backend: The talk starts")
-    assert bob.lines.count("ada: hello\n") == 1
-
-    reader.output(python("Remove a speaker"))
-    reader.server.logged(r'forced-close reason="token-revoked".* user="ada"')
-
-
 def test_a_feed_collects_the_rooms(stack, binary, project):
-    reader = Reader(stack, binary, project)
-    reader.run("python", reader.sample("feeds.md", "Create a feed", "python")).logged("room:42 hi\n")
+    reader = PackageReader(stack, binary, project)
+    reader.export_secrets()
+    reader.start("python", reader.sample("feeds.md", "Create a feed", "python")).logged("room:42 hi\n")
 
 
 @pytest.mark.parametrize("language", ["python", "js"])
-def test_the_multi_tenant_backend(stack, binary, project, language):
-    reader = Reader(stack, binary, project, has_tenants=True)
-    if language == "python":
-        program = reader.samples("backend.md", TENANTS, language)[0]
-    else:
-        program = reader.with_ports((HERE.parents[1] / "examples/backend/tenants.mjs").read_text())
+def test_the_guide_to_a_backend(stack, binary, project, language):
+    reader = PackageReader(stack, binary, project)
+    with reader.follow("backend") as guide:
+        reader.run(guide.next("export WRS_AUTH_TOKEN"))
+        build_a_room_with_speakers(reader, guide)
+
+        reader.stop_wrs()
+        (reader.folder / "wrs.toml").write_text(guide.next("[namespaces.room]"))
+        reader.start_wrs(guide.next("secrets/authorize"))
+        program, route = guide.next("verify_authorize"), guide.next("/say/")
+        if language == "js":
+            serve_tenants(reader, language, reader.local((HERE.parents[1] / "examples/backend/tenants.mjs").read_text()))
+        else:
+            serve_tenants(reader, language, program)
+            validate_messages(reader, program, route)
+
+
+def build_a_room_with_speakers(reader, guide):
+    python = lambda text: reader.start("python", guide.next(text))
+    tokens = python("sign_token")
+    eventually(lambda: reader.call("GET", reader.backend_port, "/token?user=ada"), lambda: tokens.lines)
+    (reader.folder / "wrs.mjs").write_bytes(reader.call("GET", reader.port, "/wrs.js").content)
+    script = guide.next("subscribe(").replace(f"{reader.url}/wrs.js", "./wrs.mjs")
+
+    def page(user, port):
+        return reader.start("js", script.replace(f":{reader.port}", f":{port}").replace("user=ada", f"user={user}"))
+
+    line = Line(reader.port)
+    ada, bob = page("ada", reader.port), page("bob", line.port)
+    bob.logged("may-not-send\n")
+    # The first of these messages is from the quick start.
+    for user in (ada, bob):
+        user.logged("(?s)ada: hello\n.*ada: hello\n")
+
+    line.cut()
+    reader.output(python("relay.publish("))
+    line.is_up.set()
+    bob.logged("backend: The talk starts")
+    assert bob.lines.count("ada: hello\n") == 2
+
+    reader.output(python("/revocations"))
+    reader.server.logged(r'forced-close reason="token-revoked".* user="ada"')
+    for program in (tokens, ada, bob):
+        program.stop()
+
+
+def serve_tenants(reader, language, program):
     backend = reader.start_backend(language, program)
     archived = reader.archived if language == "python" else lambda: [line.strip() for line in backend.lines if line.startswith("room:")]
-    online = lambda: [reader.call("GET", reader.backend, f"/online/{org}").json() for org in ("acme", "globex")]
-    assert reader.call("POST", reader.backend, "/authorize", json={}).status_code == 401
+    online = lambda: [reader.call("GET", reader.backend_port, f"/online/{org}").json() for org in ("acme", "globex")]
+    assert reader.call("POST", reader.backend_port, "/authorize", json={}).status_code == 401
 
     (ada, results), (bob, _) = (reader.user(name, "acme", f"user:acme:{name}", ROOM) for name in ("ada", "bob"))
     eve, refusals = reader.user("ève", "globex", "user:globex:!C3!A8ve", "user:acme:eve", ROOM)
@@ -200,28 +187,25 @@ def test_the_multi_tenant_backend(stack, binary, project, language):
     backend = reader.start_backend(language, program)
     eventually(lambda: archived() == [f"{ROOM} ada one", f"{ROOM} ada two"], archived)
 
-    assert reader.call("DELETE", reader.backend, f"/members/{ROOM}/bob").json() == {"checked": 1, "ended": 1}
+    assert reader.call("DELETE", reader.backend_port, f"/members/{ROOM}/bob").json() == {"checked": 1, "ended": 1}
     assert [frame.get("data", frame.get("code")) for frame in (receive(bob) for _ in range(3))] == ["one", "two", 4403]
     assert ask(bob, op="publish", channel=ROOM, data="three")["code"] == "may-not-send"
     eventually(lambda: online() == [["ada", "bob"], []], online)
-
-    if language == "python":
-        backend.stop()
-        reader.start_backend(language, program)
-        reader.output(reader.terminal("wrs --config wrs.toml recheck --user bob"))
-        assert reader.user("bob", "acme", ROOM)[1] == ["may-not-receive"], "a restart does not bring back a removed member"
+    backend.stop()
 
 
-def test_validated_messages(stack, binary, project):
-    assert [len(examples("backend.md", language)) for language in ("python", "js")] == [5, 1], "every sample is run"
-    reader = Reader(stack, binary, project, has_tenants=True)
-    program, route = reader.samples("backend.md", TENANTS, "python")
+def validate_messages(reader, program, route):
     program = program.replace("rooms_of(asked.user)", 'rooms_of(asked.user), may=["receive"]')
     reader.start_backend("python", program.replace("if __name__", f"{route}if __name__"))
+    reader.run("wrs recheck --user bob")
+    assert reader.user("bob", "acme", ROOM)[1] == ["may-not-receive"], "a restart does not bring back a removed member"
+    with contextlib.closing(sqlite3.connect(reader.folder / "app.db")) as db, db:
+        db.execute("INSERT INTO members VALUES ('bob', ?)", [ROOM])
+
     ada, _ = reader.user("ada", "acme", ROOM)
     assert ask(ada, op="publish", channel=ROOM, data="direct")["code"] == "may-not-send"
     attempts = [("eve", "hello"), ("bob", "see http://example.com"), ("bob", "hello"), ("bob", "hello"), ("ada", "hi")]
-    statuses = [reader.call("POST", reader.backend, f"/say/{ROOM}?user={user}", json={"id": 1, "text": text}).status_code for user, text in attempts]
+    statuses = [reader.call("POST", reader.backend_port, f"/say/{ROOM}?user={user}", json={"id": 1, "text": text}).status_code for user, text in attempts]
     assert statuses == [403, 422, 200, 200, 200]
     assert [value for key, value in receive(ada).items() if key in ("data", "user")] == ["hello", "bob"]
-    eventually(lambda: reader.archived() == [f"{ROOM} bob hello", f"{ROOM} ada hi"], reader.archived)
+    eventually(lambda: reader.archived()[2:] == [f"{ROOM} bob hello", f"{ROOM} ada hi"], reader.archived)

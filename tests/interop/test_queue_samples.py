@@ -17,12 +17,13 @@ from typing import Any
 
 import pytest
 from processes import PATIENCE, ROOT, Process, eventually, reserve_port
+from reader import Reader
 from test_docs import examples
 from wrs_client import Relay, RelayError
 
 
 class Project:
-    """A reader's folder and server, with the manual's limits, schedule and help desk."""
+    """A reader's folder and server, with the manual's limits and schedule."""
 
     def __init__(self, stack: ExitStack, binary: str, folder: pathlib.Path) -> None:
         self.folder, self.port = folder, reserve_port(stack)
@@ -31,8 +32,7 @@ class Project:
         self.token = (folder / "secrets/api-token").read_text().strip()
         config = folder / "wrs.toml"
         [limits], [schedule] = examples("queue-operations.md", "toml"), examples("schedules.md", "toml")
-        [desk] = examples("guide-tenants.md", "toml")
-        config.write_text(config.read_text().partition("[namespaces.jobs]")[0] + limits + desk + schedule)
+        config.write_text(config.read_text().partition("[namespaces.jobs]")[0] + limits + schedule)
         Process(stack, [binary, "--config", str(config), "--port-api", self.port, "--port-node", "0", "--shards", "1"]).logged("listening on")
         self.relay = stack.enter_context(Relay(f"http://127.0.0.1:{self.port}", self.token))
         self.relay.request("GET", "/readyz")
@@ -134,21 +134,22 @@ def test_a_schedule_is_set_shown_and_deleted(project: Project) -> None:
     assert "digest:acme" not in project.shell("wrs schedules list")
 
 
-class HelpDesk(Project):
-    """The files of guide-tenants.md, and a mail provider that fails every mail with the subject `bad`."""
+class HelpDesk:
+    """A reader who has followed guide-tenants.md, and a mail provider that fails every mail with the subject `bad`."""
 
     def __init__(self, stack: ExitStack, binary: str, folder: pathlib.Path) -> None:
-        super().__init__(stack, binary, folder)
         self.stack = stack
+        self.reader = reader = Reader(stack, binary, folder)
+        reader.run(*examples("backend.md", "sh", "Start the server"))
+        with reader.follow("guide-tenants") as guide:
+            reader.add_to_configuration(guide.next("[namespaces.desk]"))
+        self.relay = stack.enter_context(Relay(reader.url, reader.token))
         self.sent: list[tuple[str, str]] = []
         # The provider responds with 429 to one request for each of these values of `Retry-After`.
         self.refusals: list[str] = []
-        for sample in examples("guide-tenants.md", "python"):
-            with (folder / sample.partition("\n")[0].split()[-1]).open("a") as file:
-                file.write(sample.replace("8080", self.port))
         self.functions: dict[str, Any] = {}
         with pytest.MonkeyPatch.context() as patch:
-            patch.setenv("WRS_AUTH_TOKEN", self.token)
+            patch.setenv("WRS_AUTH_TOKEN", reader.token)
             exec((folder / "desk.py").read_text(), self.functions)  # noqa: S102
 
     def call(self, function: str, *arguments: object) -> None:
@@ -173,11 +174,14 @@ class HelpDesk(Project):
         provider = self.stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Provider))
         threading.Thread(target=provider.serve_forever).start()
         self.stack.callback(provider.shutdown)
-        settings = {"WRS_AUTH_TOKEN": self.token, "PYTHONPATH": str(ROOT / "clients/python"), "MAIL_URL": f"http://127.0.0.1:{provider.server_port}"}
-        return Process(self.stack, [sys.executable, str(self.folder / "worker.py")], settings)
+        variables = f"PYTHONPATH='{ROOT}/clients/python' MAIL_URL=http://127.0.0.1:{provider.server_port}"
+        return self.reader.terminal(f"{variables} exec '{sys.executable}' worker.py")
 
     def wait_for_mails(self, count: int) -> None:
         eventually(lambda: len(self.sent) >= count, lambda: self.sent)
+
+    def waiting_deadlines(self) -> list[Any]:
+        return [task for state in ("delayed", "blocked") for task in self.reader.api("GET", f"/channels/desk:deadlines/tasks?state={state}")]
 
     def mail_queue(self) -> Any:
         return self.relay.request("GET", "/channels/desk:mail")["data"]
@@ -202,8 +206,8 @@ def test_tenants_take_turns_and_failing_mail_blocks_nothing(desk: HelpDesk) -> N
 def test_a_full_tenant_does_not_affect_the_others(desk: HelpDesk) -> None:
     desk.call("add_mail", "acme", "first")
     assert desk.mail_queue()["queue"]["groupSize"] == 10_000
-    desk.shell("wrs update desk:mail --queue groupSize=1")
-    with Relay(f"http://127.0.0.1:{desk.port}", desk.token, retry_for=0) as relay, pytest.raises(RelayError) as refusal:
+    desk.reader.run("wrs update desk:mail --queue groupSize=1")
+    with Relay(desk.reader.url, desk.reader.token, retry_for=0) as relay, pytest.raises(RelayError) as refusal:
         relay.publish("desk:mail", {}, group="acme")
     assert refusal.value.code == "group-full"
     desk.call("add_mail", "globex", "first")
@@ -228,12 +232,12 @@ def test_a_deadline_is_moved_and_cancelled(desk: HelpDesk) -> None:
         when = now + timedelta(days=days)
         for ticket in (1, 2):
             desk.call("set_deadline", "acme", ticket, when)
-        assert [task["due"] for task in desk.tasks("desk:deadlines", "delayed", "blocked")] == [when.timestamp() * 1000] * 2
+        assert [task["due"] for task in desk.waiting_deadlines()] == [when.timestamp() * 1000] * 2
     desk.call("cancel_deadline", "acme", 1)
     desk.call("set_deadline", "acme", 2, now + timedelta(seconds=2))
     desk.start_worker()
     desk.wait_for_mails(1)
-    assert (desk.sent, desk.tasks("desk:deadlines", "delayed", "blocked")) == ([("acme", "Ticket 2 is overdue")], [])
+    assert (desk.sent, desk.waiting_deadlines()) == ([("acme", "Ticket 2 is overdue")], [])
 
 
 def test_a_digest_is_edited_sent_and_stopped(desk: HelpDesk) -> None:
@@ -242,7 +246,7 @@ def test_a_digest_is_edited_sent_and_stopped(desk: HelpDesk) -> None:
     schedule = desk.relay.request("GET", "/schedules/digest:acme")["data"]
     assert f"{datetime.fromtimestamp(schedule['next'] / 1000, UTC):%H:%M}" == "00:15"
     desk.call("stop_digest", "acme")
-    assert [other["name"] for other in desk.relay.request("GET", "/schedules")["data"]] == ["nightly"]
+    assert desk.relay.request("GET", "/schedules")["data"] == []
     # A real run could take a minute, so add its task as "Handle a run" in schedules.md does.
     run = {"due": schedule["next"], "data": schedule["data"]}
     desk.relay.publish(schedule["queue"], run, name="digest:acme", group="schedule:digest:acme")

@@ -1,0 +1,34 @@
+"""Every guide of the manual has a test that follows it from start to end, with reader.py or tests/browser/reader.mjs."""
+
+import pathlib
+import re
+from contextlib import ExitStack
+
+import pytest
+from processes import ROOT
+from reader import Reader, code_blocks
+
+# The index is generated from docs/lib.rs, and a test of the repository keeps it current.
+GUIDES = re.findall(r"\]\(([\w-]+)\.md\)", (ROOT / "docs/README.md").read_text().split("\n## Guides\n")[1].split("\n## ")[0])
+# This file is left out, because its own calls are incomplete on purpose.
+TESTS = [path for pattern in ("browser/*.mjs", "interop/test_*.py") for path in (ROOT / "tests").glob(pattern) if path.name != "test_guides.py"]
+
+
+def test_every_guide_with_code_is_followed() -> None:
+    followed = {page for path in TESTS for page in re.findall(r"""reader\.follow\(['"]([\w-]+)['"]""", path.read_text())}
+    assert followed == {page for page in GUIDES if code_blocks(page)}
+
+
+def test_every_command_of_the_examples_is_that_of_their_readme() -> None:
+    """examples.md has only a table. The browser tests start the examples with the commands of examples/README.md."""
+    commands = re.findall(r"\| `(examples/.+?)` \|", (ROOT / "docs/examples.md").read_text())
+    readme = (ROOT / "examples/README.md").read_text()
+    assert commands and [command for command in commands if not re.search(rf"^{re.escape(command)}( +#.*)?$", readme, re.MULTILINE)] == []
+
+
+def test_a_step_cannot_be_left_out(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
+    reader = Reader(stack, binary, tmp_path)
+    with pytest.raises(AssertionError, match="no test runs this step"), reader.follow("outbox") as guide:
+        guide.next("CREATE TABLE")
+    with pytest.raises(AssertionError, match="does not contain"), reader.follow("outbox") as guide:
+        guide.next("COMMIT")
