@@ -24,7 +24,15 @@ import pytest
 import requests
 import shared_relays
 from gateways import API_TOKEN, BEARER
-from processes import PATIENCE, ROOT, Broker, Process, eventually, installed, reserve_port
+from processes import (
+    PATIENCE,
+    ROOT,
+    Broker,
+    Process,
+    eventually,
+    installed,
+    reserve_port,
+)
 from test_deploy import compose_haproxy
 from test_docs import PROXIES, Site, examples, nginx_command
 from tls_client import sync_client_context
