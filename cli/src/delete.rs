@@ -5,7 +5,7 @@ use wrs_core::config::Config;
 use crate::arguments::Arguments;
 use crate::channel::Channel;
 use crate::failure::Failure;
-use crate::grammar::{Grammar, flag};
+use crate::grammar::Grammar;
 use crate::http::field_text;
 use crate::stdio::{Input, Output};
 
@@ -13,7 +13,6 @@ use crate::stdio::{Input, Output};
 pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "delete CHANNEL",
     about: "Deletes a channel with its messages, and disconnects its clients with close code 4404. The channel token is not required.",
-    flags: &[flag("--everywhere", "", "no effect: a shared channel is always erased on all relays")],
     positionals: 1..=2,
     ..Grammar::PLAIN
 };
@@ -22,7 +21,6 @@ pub(crate) const GRAMMAR: Grammar = Grammar {
 pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
     let (node, id) = Channel::take_id(&mut arguments, &mut Input::new(), config).await?;
     arguments.done()?;
-    // A relay of 0.10 erases a shared channel only with this parameter.
-    let response = node.request("DELETE", &format!("/channels/{id}?everywhere=true"), None).await?.success()?;
+    let response = node.request("DELETE", &format!("/channels/{id}"), None).await?.success()?;
     Output::new().last(field_text(&response, "message").as_bytes()).await
 }

@@ -48,29 +48,6 @@ impl TaskOptions {
         let at = self.at.as_deref().map(|at| format!("at={}", utf8_percent_encode(at, NON_ALPHANUMERIC)));
         self.delay.iter().map(|delay| format!("delay={delay}")).chain(at).chain(group).chain(replace).collect()
     }
-
-    /// A channel that is not a work queue ignores these options. The receipt then does not repeat the group, and warns of the delay.
-    /// A node of 0.10 ignores `at`.
-    fn check(&self, receipt: &Response) -> Result<(), Failure> {
-        if self.is_empty() {
-            return Ok(());
-        }
-        let body: Value = serde_json::from_slice(&receipt.body).unwrap_or_default();
-        let mut warnings =
-            body.get("warnings").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
-        let ignored = if warnings.any(|warning| warning.contains("\"delay\" was ignored")) {
-            "--delay"
-        } else if self.at.is_some() && body.pointer("/data/at").is_none() {
-            "--at"
-        } else if self.group.is_some() && body.pointer("/data/group").is_none() {
-            "--group"
-        } else {
-            return Ok(());
-        };
-        Err(Failure::refused(format!(
-            "the node has ignored {ignored}, so the first messages were published without it"
-        )))
-    }
 }
 
 /// Publishes all messages in order. Those that queue up during a request are batched into the next one. With `receipts`, each
@@ -121,7 +98,6 @@ pub(crate) async fn send(
             }
         }
         let response = poster.post_together(&gathered).await?;
-        poster.task.check(&response)?;
         if poster.key.is_some() && !has_cursor(&response) {
             remark("warning: --key has no effect, because the channel stores no messages");
         }

@@ -112,9 +112,6 @@ pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(),
         }
         failure => failure,
     })?;
-    if pause.is_some() && body.pointer("/data/for").is_none() {
-        return Err(Failure::refused("the node has ignored --for, so the queue is paused until you resume it"));
-    }
     let Some(data) = body.get("data").filter(|_| pause.is_none()) else { return Ok(()) };
     let mut output = Output::new();
     output

@@ -409,22 +409,6 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     await showsOnlyText();
   });
 
-  test('a time or a duration that the node has ignored is reported', async (t) => {
-    const queue = 'jobs:ignored';
-    await relay.publish(queue, 'task');
-    const { page } = await openConsole(t, `channel?id=${queue}`);
-    t.after(() => relay.deleteChannel(queue));
-    await page.route(/[?&]at=|\/pause$/, async (route) => route.fulfill({ response: await route.fetch({ url: route.request().url().split('?')[0], postData: '{}' }) }));
-    const dialog = page.getByRole('dialog');
-    for (const [button, fields] of [['Add a task', { Data: 'early', 'Due at': '2030-01-01T00:00' }], ['Pause', { Duration: '1h' }]]) {
-      await page.getByRole('button', { name: button }).click();
-      for (const [label, text] of Object.entries(fields)) await dialog.getByLabel(label).fill(text);
-      await dialog.getByRole('button', { name: button.split(' ')[0] }).click();
-      await dialog.getByText('This node has ignored the').waitFor();
-      await dialog.getByRole('button', { name: 'Go back' }).click();
-    }
-  });
-
   test('old tasks without workers are a problem, and unknown values are not shown as zero', async (t) => {
     for (const queue of ['jobs:busy', 'jobs:busy', 'jobs:fresh', 'jobs:stuck']) await relay.publish(queue, 'task');
     await manage(node, 'POST', '/channels/jobs:busy/leases?for=1h');

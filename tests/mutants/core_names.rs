@@ -523,9 +523,6 @@ faults! {
         AcceptsAnyEscape, "lowercase digits and escapes of allowed bytes are accepted";
         AllowsUnescapedGroup, "a user whose id looks escaped gets the group of another id";
         AcceptsEscapesWithoutSetting, "a group, wildcard, feed or recheck with an escape is accepted although WRS_ESCAPES is off";
-        StoresEscapesBesideOlderNode, "a channel with an escape is created although a node cannot read it";
-        SendsEscapesToOlderNode, "a group, wildcard or recheck with an escape is accepted although a node cannot read it";
-        IgnoresOlderRelays, "a shared channel with an escape is created although a relay cannot read it";
     }
 
     /// Faults of the order in a group of tasks, with their descriptions.

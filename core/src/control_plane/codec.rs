@@ -12,7 +12,6 @@ use super::storage_codec;
 use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{Permissions, ScopedToken, ScopedTokenId};
 use crate::base::id::{ChannelId, NodeSession};
-use crate::base::versions::{CONVERSIONS_SINCE, FORMAT_7_SINCE};
 use crate::model::catalogue::{Command, CreationLimits, Removal};
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
@@ -23,8 +22,8 @@ use crate::record::channel_codec::{
 };
 use crate::record::fields::{Reader, put_blob, put_member, put_option};
 use crate::record::versions::{
-    APPS_SINCE, FEATURE_UPDATES_SINCE, FIRST_VERSION, SCOPED_TOKENS_SINCE, STORAGE_SINCE, TASKS_SINCE, UPDATES_SINCE,
-    WEBHOOKS_SINCE,
+    APPS_SINCE, CONVERSIONS_SINCE, FEATURE_UPDATES_SINCE, FIRST_VERSION, FORMAT_7_SINCE, SCOPED_TOKENS_SINCE,
+    STORAGE_SINCE, TASKS_SINCE, UPDATES_SINCE, WEBHOOKS_SINCE,
 };
 use crate::record::{hook_options, hooks};
 use crate::webhook::HookChange;

@@ -12,11 +12,11 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::id::NodeId;
 use crate::base::random::Random;
 use crate::base::time::Time;
-use crate::base::versions::FORMAT_7_SINCE;
 use crate::effect::FileName;
 use crate::model::catalogue::{Catalogue, Command};
 use crate::model::members::Members;
 use crate::model::storage::StorageCommand;
+use crate::record::versions::FORMAT_7_SINCE;
 use crate::settings::Config;
 use crate::webhook::HookChange;
 
@@ -124,9 +124,9 @@ mod tests {
     use super::*;
     use crate::base::id::ChannelId;
     use crate::base::name::ChannelName;
-    use crate::base::versions::ESCAPES_SINCE;
     use crate::model::channel::Channel;
     use crate::model::pattern::Pattern;
+    use crate::record::versions::ESCAPES_SINCE;
 
     #[test]
     fn a_restored_cluster_needs_the_new_version_only_for_an_escaped_name() {

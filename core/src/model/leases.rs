@@ -23,8 +23,6 @@ pub(crate) struct Reading {
     /// The nodes that have recently removed their leases.
     pub(crate) stopped: Vec<NodeSession>,
     pub(crate) without_webhooks: Vec<NodeSession>,
-    /// The lowest protocol version of the live nodes.
-    pub(crate) version: u64,
     pub(crate) was_evicted: bool,
     /// Whether a node that is missing from `live` counts as evicted. False for one `LEASE` after an outage or a reset of the engine.
     pub(crate) counts_absence: bool,
@@ -39,7 +37,6 @@ pub(crate) struct Leases {
     stopped: Arc<[NodeSession]>,
     /// The live nodes that lack `WRS_HOOKS`.
     without_webhooks: Arc<[NodeSession]>,
-    version: Option<u64>,
     read_at: Time,
     serial: u64,
     evictions: u64,
@@ -70,7 +67,6 @@ impl Leases {
             live: mut nodes,
             mut stopped,
             mut without_webhooks,
-            version,
             was_evicted,
             counts_absence,
         } = reading;
@@ -93,7 +89,6 @@ impl Leases {
             nodes: nodes.into(),
             stopped: stopped.into(),
             without_webhooks: without_webhooks.into(),
-            version: Some(self.version.filter(|_| !counts_absence).map_or(version, |known| known.min(version))),
             read_at: sent,
             serial,
             term: self.term + u64::from(is_new_term),
@@ -138,11 +133,6 @@ impl Leases {
     /// The live nodes in ascending order, including this one.
     pub(crate) fn nodes(&self) -> &[NodeSession] {
         &self.nodes
-    }
-
-    /// The lowest protocol version of the live nodes. `None` before the first renewal.
-    pub(crate) fn version(&self) -> Option<u64> {
-        self.version
     }
 
     /// When the call that read this list was sent.
@@ -228,7 +218,6 @@ mod tests {
             live,
             stopped,
             without_webhooks: Vec::new(),
-            version: 13,
             was_evicted: false,
             counts_absence,
         }

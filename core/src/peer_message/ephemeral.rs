@@ -22,8 +22,6 @@ pub(crate) enum EphemeralBroadcast {
     Left,
     /// An event, as complete server frames, for all subscribers except the given client.
     Event(ClientId, Bytes),
-    /// Closes the connections that are subscribed to a user's channel. Only 0.10 sends it, together with `Unicast::TerminateUser`.
-    Terminate,
     /// To the session of a client without a WebSocket: a message from that client.
     SessionInput(Bytes),
     /// To such a session: this polling request receives its output. `true` if the request is a stream.
@@ -149,7 +147,6 @@ mod tests {
             member().prop_map(EphemeralBroadcast::Joined),
             Just(EphemeralBroadcast::Left),
             (client(), bytes()).prop_map(|(client, frames)| EphemeralBroadcast::Event(client, frames)),
-            Just(EphemeralBroadcast::Terminate),
             bytes().prop_map(EphemeralBroadcast::SessionInput),
             (client(), any::<bool>()).prop_map(|(client, streams)| EphemeralBroadcast::PollAttached(client, streams)),
             (client(), any::<bool>()).prop_map(|(client, aborted)| EphemeralBroadcast::PollDetached(client, aborted)),

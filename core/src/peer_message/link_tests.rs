@@ -223,7 +223,6 @@ fn ephemeral_broadcasts() -> Vec<(&'static str, EphemeralBroadcast)> {
         ("broadcast Joined", EphemeralBroadcast::Joined(member(Some("{}")))),
         ("broadcast Left", EphemeralBroadcast::Left),
         ("broadcast Event", EphemeralBroadcast::Event(CLIENT, payload.clone())),
-        ("broadcast Terminate", EphemeralBroadcast::Terminate),
         ("broadcast SessionInput", EphemeralBroadcast::SessionInput(payload)),
         ("broadcast PollAttached", EphemeralBroadcast::PollAttached(CLIENT, true)),
         ("broadcast PollDetached", EphemeralBroadcast::PollDetached(CLIENT, false)),

@@ -105,7 +105,7 @@ pub enum AssignmentRule {
     Pull,
     /// A fan-in-out request: to the head of the queue, and never to the publisher.
     Request,
-    /// Like `Pull`, but all messages or none. It is the only rule for push-pull that a node of 0.10 knows.
+    /// Like `Pull`, but all messages or none. A node of 0.11 asks for it while a dead member has an older version.
     WholePull,
     /// Like `Request`, but all messages or none, because they have one receipt.
     WholeRequest,

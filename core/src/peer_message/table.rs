@@ -165,7 +165,7 @@ table! {
             [0x01] Joined(member)
             [0x02] Left
             [0x03] Event(except, frames)
-            [0x04] Terminate
+            // Releases before 0.11 used 0x04.
             [0x05] SessionInput(text)
             [0x06] PollAttached(request, is_stream)
             [0x07] PollDetached(request, is_aborted)

@@ -21,7 +21,6 @@ use crate::base::error_code::ErrorCode;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::name::{ChannelRef, escape, has_escape, is_spelling_of};
 use crate::base::time::Time;
-use crate::base::versions::FORMAT_7_SINCE;
 use crate::broker::Broker;
 use crate::broker::bus::interface::Subscribe;
 use crate::codec::handshake;
@@ -236,17 +235,7 @@ pub(super) fn check_wait(broker: &Broker, grant: &Grant, wait: Wait) -> Result<(
 
 /// Checks the option `at`.
 pub(super) fn check_due_time(broker: &Broker, time: u64) -> Result<(), Problem> {
-    api::wait::check_time(time, broker.millis())?;
-    check_format_7(broker, "The option \"at\"")
-}
-
-/// Refuses a feature of storage format 7 while a node of the previous release would ignore it.
-pub(super) fn check_format_7(broker: &Broker, what: &str) -> Result<(), Problem> {
-    if broker.members().all_support(FORMAT_7_SINCE) {
-        return Ok(());
-    }
-    let detail = format!("{what} needs a newer version on some node. Retry after all of them have been upgraded.");
-    Err(Problem::unavailable(detail, RETRY_AFTER))
+    api::wait::check_time(time, broker.millis())
 }
 
 /// Checks a message that is published without creating its channel, which is therefore no work queue.
@@ -325,14 +314,13 @@ fn check_task_group(
     Ok(Some(group.clone()))
 }
 
-/// The error for a change, name or group that some node could not read.
+/// The error for a change that some node could not read.
 pub(super) fn needs_upgrade() -> Problem {
-    let detail = "A node or relay runs an older version that does not support this, such as an unordered queue, \
-                  \"groupSize\", or an escape (!XX) in a name or group. Retry after all of them have been upgraded.";
+    let detail = "A node runs an older version that does not support this. Retry after all of them have been upgraded.";
     Problem::unavailable(detail, RETRY_AFTER)
 }
 
-/// Refuses a valid name with an escape, unless `WRS_ESCAPES` is on and every node can read it.
+/// Refuses a valid name with an escape, unless `WRS_ESCAPES` is on.
 pub(super) fn check_escapes(broker: &Broker, name: &str) -> Result<(), Problem> {
     if has_escape(name) { Ok(broker.check_escapes()?) } else { Ok(()) }
 }

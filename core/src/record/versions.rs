@@ -24,3 +24,9 @@ pub(crate) const SHARED_SINCE: u8 = 7;
 pub(crate) const FEATURE_UPDATES_SINCE: u8 = 8;
 /// A queue's `concurrency` and `rate`.
 pub(crate) const LEASE_LIMITS_SINCE: u8 = 10;
+/// The conversion of a channel to a durable one (`Command::Convert`).
+pub(crate) const CONVERSIONS_SINCE: u8 = 13;
+/// Escapes in names.
+pub(crate) const ESCAPES_SINCE: u8 = 13;
+/// Unordered queues, `groupSize`, and the mark that the store has format 7.
+pub(crate) const FORMAT_7_SINCE: u8 = 13;

@@ -167,13 +167,13 @@ pub enum Request {
     /// The partition switches to storage format 6, unless it has it.
     UseFormat6,
     /// Like `Read`, for a webhook whose cursor may be from before a restore or a recovery. The page has the surviving messages of that
-    /// log under their old cursors, or else the gap that leads to the next log. It needs protocol version 13 on every node.
+    /// log under their old cursors, or else the gap that leads to the next log.
     ReadEarlierLog {
         ticket: u64,
         channel: ChannelKey,
         wanted: Wanted,
     },
-    /// The partition switches to storage format 7, unless it has it. This and the next request need protocol version 13 on every node.
+    /// The partition switches to storage format 7, unless it has it.
     UseFormat7,
     /// `Response::Schedules` follows.
     Schedules {

@@ -105,23 +105,17 @@ fn escaped_names_and_groups_cross_nodes_and_are_recovered_from_disk() {
 
 #[test]
 #[ignore = "needs a released server: scripts/test-long"]
-fn escapes_are_refused_until_the_last_node_is_upgraded_needs_released() {
+fn escapes_work_throughout_a_rolling_upgrade_needs_released() {
     scenario(|runtime| {
-        let (_dirs, mut cluster) =
-            Dirs::cluster(&Runtime { kind: Kind::Released, ..*runtime }, "escapes-beside", &SETTINGS);
+        let (released, settings) =
+            (Runtime { kind: Kind::Released, ..*runtime }, [&SETTINGS[..], &["WRS_ESCAPES=true"]].concat());
+        let (_dirs, mut cluster) = Dirs::cluster(&released, "escapes-beside", &settings);
         for index in 0..3 {
             cluster.kill(index);
             cluster.run_as(index, *runtime);
-            cluster.set(index, "WRS_ESCAPES=true");
             cluster.start(index);
             cluster.ready();
-            let put = || manage(cluster.node(0), "PUT", "/channels/room:a!3Ab", "");
-            if index < 2 {
-                assert!(put().text().contains("!XX"), "{}", put().text());
-                assert_eq!(manage(cluster.node(0), "POST", "/channels/room:a!3Ab/messages", "hi").status, 503);
-            } else {
-                until("all nodes have announced their version", || (put().status == 201).then_some(()));
-            }
+            put_everywhere(&cluster, &format!("room:a!3A{index}"));
         }
     });
 }

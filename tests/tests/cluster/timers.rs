@@ -173,7 +173,7 @@ fn delayed_tasks_are_neither_early_nor_lost_in_a_rolling_upgrade_needs_released(
         let (_dirs, mut cluster) = with_disks(&released, "timers-upgrade", 3, &[&SETTINGS[..], &[in_file]].concat());
         call(cluster.node(0).port, "POST", "/messages?delay=1h", "stored by the release");
         await_voters(&cluster, 3);
-        let stored_due = now_ms() + HOUR * 1_000;
+        let stored_due = due_times(cluster.node(0))["stored by the release"];
         // A node gets a new port at each start, and has 0 while it restarts.
         let ports = [0, 1, 2].map(|index| AtomicU16::new(cluster.node(index).port));
         let is_upgraded = &AtomicBool::new(false);
@@ -204,20 +204,17 @@ fn delayed_tasks_are_neither_early_nor_lost_in_a_rolling_upgrade_needs_released(
                 restart(&mut cluster, index);
                 port.store(cluster.node(index).port, Ordering::Relaxed);
                 let later = format!("/messages?at={}", rfc_3339(Duration::from_millis(stored_due)));
-                for rest in [&*later, "/pause?for=1s"].into_iter().filter(|_| index < 2) {
-                    assert_eq!(cluster.node(index).send("POST", &target(rest), &[], "x").status, 503, "{rest}");
-                }
+                until("the timer is stored", || post(index, &later, &format!("timer {index}")));
             }
             thread::sleep(Duration::from_secs(2));
             is_upgraded.store(true, Ordering::Relaxed);
             load.join().unwrap();
         });
 
-        let due = due_times(cluster.node(0))["stored by the release"];
-        assert!((stored_due - 5_000..stored_due + 120_000).contains(&due), "{due} is not near {stored_due}");
         let leader = storage_leader(&cluster);
         restart(&mut cluster, leader);
-        assert_eq!(due_times(cluster.node(0))["stored by the release"], due, "it is on the wall clock now");
+        let expected = ["stored by the release", "timer 0", "timer 1", "timer 2"];
+        assert_eq!(due_times(cluster.node(0)), expected.map(|data| (data.to_owned(), stored_due)).into());
         let shown = queue(cluster.node(0));
         assert!(shown["dead"] == 0 && shown["totals"]["succeeded"].as_u64() > Some(20), "{shown}");
     });

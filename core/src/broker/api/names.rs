@@ -24,7 +24,7 @@ use crate::users::Principal;
 impl Broker {
     /// Checks that a name, a group or a setting may have an escape.
     pub(crate) fn check_escapes(&self) -> Result<(), CreateError> {
-        self.shared.common.check_escapes(self.members())
+        self.shared.common.check_escapes()
     }
 
     /// After `Access::Create`: whether a publish succeeds without creating the channel, because it has no subscribers and

@@ -360,7 +360,7 @@ pub(crate) enum WildcardEvent {
     Synced {
         is_truncated: bool,
     },
-    /// A node without wildcards has joined, so the subscription must end.
+    /// The namespace has been reconfigured, so the subscription must end.
     Unsupported,
 }
 

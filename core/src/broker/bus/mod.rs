@@ -43,7 +43,6 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession, ShardId};
 use crate::base::time::Time;
 use crate::base::timers::Timers;
-use crate::base::versions::ESCAPES_SINCE;
 use crate::context::{Cx, Env};
 use crate::effect::{Actions, Effect};
 use crate::model::catalogue::Catalogue;
@@ -222,12 +221,9 @@ impl Common {
     }
 
     /// The rule for everything that has an escape. It needs the setting, because an application that does not escape its ids would
-    /// give the messages of `sam!2024` to `sam 24`. And every member must be able to read it.
-    pub(super) fn check_escapes(&self, members: &Members) -> Result<(), CreateError> {
-        if !self.allows_escapes {
-            return Err(CreateError::EscapesDisabled);
-        }
-        if members.all_support(ESCAPES_SINCE) { Ok(()) } else { Err(CreateError::TooNew) }
+    /// give the messages of `sam!2024` to `sam 24`.
+    pub(super) fn check_escapes(&self) -> Result<(), CreateError> {
+        if self.allows_escapes { Ok(()) } else { Err(CreateError::EscapesDisabled) }
     }
 
     pub(super) fn allow_ephemeral(&mut self) {
@@ -482,7 +478,7 @@ impl<'a> Bus<'a> {
 
     /// See [`Common::check_escapes`].
     pub(super) fn check_escapes(&self) -> Result<(), CreateError> {
-        self.common.check_escapes(self.members())
+        self.common.check_escapes()
     }
 
     /// Whether a channel must become durable before its next receipt.

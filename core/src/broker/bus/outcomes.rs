@@ -53,7 +53,7 @@ pub(crate) enum CreateError {
     /// The client's address has exceeded its creation rate.
     TooOften,
     NoFreeId,
-    /// A member or another relay runs an older version.
+    /// A member runs an older version.
     TooNew,
     /// The channel has an escape, and `WRS_ESCAPES` is off.
     EscapesDisabled,

@@ -143,9 +143,6 @@ impl NewChannel {
         if !store::is_available(bus, &self.channel) {
             return Err(DefineError::NotCreated(CreateError::NeedsDataDir));
         }
-        if matches!(placement, Placement::Definition { .. }) && self.channel.has_escape() {
-            store::check_relays_read_escapes(bus).map_err(DefineError::NotCreated)?;
-        }
         let Some(name) = &self.channel.name else { return self.propose(bus, parts, tag, placement) };
         match (placement, catalogue.find(name.as_str()), in_store) {
             (Placement::Namespace, ..) => {

@@ -408,11 +408,6 @@ impl Openings {
             InStore::Admitted => self.create_in_store(bus, name),
             _ if self.follow_catalogue(bus, &name, entry) => {}
             InStore::Unknown if store::decides_existence(namespaces, &name) => {
-                if has_escape(name.as_str())
-                    && let Err(error) = store::check_relays_read_escapes(bus)
-                {
-                    return self.finish(&name, Err(error));
-                }
                 let pending = self.pending.len() as u64;
                 let mut waiters = self.pending.get(&name).into_iter().flat_map(|pending| &pending.waiters);
                 match waiters.any(|waiter| creates_freely(bus, namespaces, &name, &waiter.opener, pending)) {

@@ -187,7 +187,6 @@ pub(in crate::broker) fn last_use(bus: &Bus, channel: ChannelId) -> Option<Time>
     if is_kept_by_publishers(bus, channel) {
         return Some(bus.now);
     }
-    // Reporting this as a use also stops an expiry that a node of release 0.10 has started, because it asks every shard for its last use.
     if bus.catalogue.is_kept_by_webhooks(channel) {
         return Some(bus.now);
     }

@@ -458,7 +458,6 @@ impl EphemeralChannels {
             EphemeralBroadcast::Joined(member) => self.on_members_joined(bus, channel, [(from, member)]),
             EphemeralBroadcast::Left => self.on_member_left(bus, channel, from),
             EphemeralBroadcast::Event(..)
-            | EphemeralBroadcast::Terminate
             | EphemeralBroadcast::SessionInput(_)
             | EphemeralBroadcast::PollAttached(..)
             | EphemeralBroadcast::PollDetached(..) => {

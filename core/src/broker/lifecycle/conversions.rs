@@ -1,11 +1,11 @@
 //! Decides whether the channels of durable namespaces are converted, and adjusts this shard to a conversion.
 
 use crate::base::id::ChannelId;
-use crate::base::versions::CONVERSIONS_SINCE;
 use crate::broker::Broker;
 use crate::context::Cx;
 use crate::model::catalogue::{Removal, RemovedChannel};
 use crate::model::channel::Channel;
+use crate::record::versions::CONVERSIONS_SINCE;
 
 impl Broker {
     /// Call it when the namespaces, the members or their summaries have changed, and when an epoch opens.

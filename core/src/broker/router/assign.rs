@@ -8,7 +8,6 @@ use super::shares::BatchHeader;
 use super::{Addressing, Router, Sender};
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::base::time::Time;
-use crate::base::versions::PARTIAL_ASSIGNMENTS_SINCE;
 use crate::broker::router::assignments::{Awaited, WaitingBatch};
 use crate::codec::frame;
 use crate::effect::{Actions, Effect};
@@ -59,7 +58,6 @@ impl Router {
         debug_assert!(pending.is_some(), "batch {number} is not awaiting assignment");
         let Some((batch, kind, count)) = pending else { return };
         let (channel, from, epoch) = (batch.channel, batch.from, self.membership.members().epoch());
-        let kind = if self.membership.members().all_support(PARTIAL_ASSIGNMENTS_SINCE) { kind } else { kind.whole() };
         if let Some(owner) = self.membership.owner(channel) {
             self.forward(
                 owner,

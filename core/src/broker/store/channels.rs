@@ -10,7 +10,6 @@ use std::net::IpAddr;
 use super::Kind;
 use crate::auth::account::Account;
 use crate::base::id::ChannelId;
-use crate::base::versions::ESCAPES_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::control::{ControlRequests, Proposer};
 use crate::broker::bus::outcomes::{CreateError, DefineLimit, Unsupported, Warning};
@@ -87,12 +86,6 @@ pub(in crate::broker) fn open(
     // The limits only affect the reported size, which matters only for a channel with an entry.
     let limits = entry(bus.catalogue, name).and_then(|channel| channel.history).unwrap_or_default();
     bus.send_to_engine(Content::Open(Open { caller, name: name.clone(), limits, creates, account }));
-}
-
-/// After `Bus::check_escapes`: checks that the store may get such a name. An older relay would fail to read the lists that contain it.
-pub(in crate::broker) fn check_relays_read_escapes(bus: &Bus) -> Result<(), CreateError> {
-    let version = bus.leases().version().ok_or(CreateError::Store(StorageError::EngineUnavailable))?;
-    if version >= ESCAPES_SINCE.into() { Ok(()) } else { Err(CreateError::TooNew) }
 }
 
 /// Whether all sources of a feed are shared. It cannot have both kinds.

@@ -251,7 +251,6 @@ impl Pusher {
             EphemeralEvent::Broadcast(channel, EphemeralBroadcast::Event(except, frames)) => {
                 self.deliver_event(io, channel, except, &frames)
             }
-            EphemeralEvent::Broadcast(user, EphemeralBroadcast::Terminate) => self.terminate_user(io, user),
             EphemeralEvent::Broadcast(inbox, message) => session::on_inbox(self, io, inbox, message),
             EphemeralEvent::Unicast(from, unicast) => self.on_unicast(io, from, unicast),
             EphemeralEvent::TerminateUser(user) => self.terminate_user(io, user),

@@ -24,7 +24,7 @@ use wrs_storage::protocol::{Operation, Wait};
 use super::adapter::{Adapter, NodeEvent};
 use super::io::{AdapterTimer, Io};
 use super::parked::ParkedRequests;
-use super::request::{HttpRequest, LEFT_CLUSTER, check_due_time, check_format_7, require_manager};
+use super::request::{HttpRequest, LEFT_CLUSTER, check_due_time, require_manager};
 use crate::api::parameters::switch;
 use crate::api::problem::Problem;
 use crate::api::queue::QueueCall;
@@ -79,7 +79,6 @@ fn check_command(io: &Io, grant: &Grant, has_api_token: bool, command: &Operatio
         if !has_api_token && is_guarded(io.cx.config, io.broker.catalogue(), &Method::POST, queue, "/pause") {
             return Err(Problem::guarded_channel(true));
         }
-        check_format_7(io.broker, "The option \"pause\"")?;
     }
     match *command {
         Operation::NackUntil { at, .. } | Operation::Postpone { wait: Wait::Until(at), .. } => {

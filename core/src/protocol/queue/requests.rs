@@ -22,9 +22,7 @@ use crate::protocol::adapter::NodeEvent;
 use crate::protocol::first_use;
 use crate::protocol::io::Io;
 use crate::protocol::parked::ParkedRequests;
-use crate::protocol::request::{
-    HttpRequest, authenticate, check_format_7, check_group_escapes, is_queue, require_api_token,
-};
+use crate::protocol::request::{HttpRequest, authenticate, check_group_escapes, is_queue, require_api_token};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
 use crate::users::{Access, Principal};
@@ -43,7 +41,7 @@ struct Pending {
 enum Purpose {
     /// With the `message` of the response, if the request is a write.
     Single(&'static str),
-    /// Like `Single`, with `data` that repeats the options which an older node would ignore.
+    /// Like `Single`, with `data` that confirms the options of the request.
     Confirming(&'static str, Box<Value>),
     List {
         list: TaskList,
@@ -236,9 +234,6 @@ impl Requests {
         wanted.group().map_or(Ok(()), |group| check_group_escapes(io.broker, group))?;
         if matches!(&wanted, QueueRequest::Lease { acks: Some(acks), .. } if !acks.is_empty()) {
             check_ack_rule(io, request, &principal, &channel)?;
-        }
-        if let QueueRequest::Pause(Some(_)) = wanted {
-            check_format_7(io.broker, "The option \"for\"")?;
         }
         if action == QueueAction::Lease {
             request.check_waiting_request(&io.cx)?;

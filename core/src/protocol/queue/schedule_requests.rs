@@ -18,7 +18,6 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::text;
-use crate::base::versions::FORMAT_7_SINCE;
 use crate::broker::bus::interface::Key;
 use crate::codec::members::BodyFault;
 use crate::model::refusal::PublishError;
@@ -27,7 +26,7 @@ use crate::protocol::adapter::NodeEvent;
 use crate::protocol::first_use;
 use crate::protocol::io::Io;
 use crate::protocol::parked::ParkedRequests;
-use crate::protocol::request::{HttpRequest, check_format_7, is_queue};
+use crate::protocol::request::{HttpRequest, is_queue};
 use crate::users::schedules::Schedule;
 
 /// One page has room for all configured schedules.
@@ -151,11 +150,7 @@ impl Reading {
             return None;
         }
         if self.configured.is_empty() {
-            return self
-                .query
-                .take()
-                .filter(|_| io.broker.members().all_support(FORMAT_7_SINCE))
-                .map(ScheduleRequest::Query);
+            return self.query.take().map(ScheduleRequest::Query);
         }
         let find = |name: &str| io.broker.catalogue().find(name).filter(|queue| is_queue(io.broker, *queue));
         let queue = |schedule: &Schedule| find(schedule.queue.as_str()).unwrap_or(ChannelId::NONE);
@@ -210,7 +205,7 @@ fn changeable_name(io: &Io, name: &str) -> Result<String, Problem> {
         let detail = "This schedule is in the server's configuration. Change it there, or choose another name.";
         return Err(Problem::new(StatusCode::CONFLICT, detail).coded(ErrorCode::ScheduleInFile));
     }
-    check_format_7(io.broker, "A change of a schedule").map(|()| name)
+    Ok(name)
 }
 
 fn read_schedule(io: &Io, request: &HttpRequest, name: &str) -> Result<Schedule, Problem> {

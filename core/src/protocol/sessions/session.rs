@@ -220,10 +220,7 @@ pub(in crate::protocol) fn on_inbox<O: Owner>(
                 close_unrecorded(owner, io, key, CloseCode::PROTOCOL, "Connection interrupted");
             }
         }
-        EphemeralBroadcast::Joined(_)
-        | EphemeralBroadcast::Left
-        | EphemeralBroadcast::Event(..)
-        | EphemeralBroadcast::Terminate => {
+        EphemeralBroadcast::Joined(_) | EphemeralBroadcast::Left | EphemeralBroadcast::Event(..) => {
             debug_assert!(false, "{message:?} is not for a session")
         }
     }

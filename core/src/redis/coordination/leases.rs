@@ -177,6 +177,7 @@ impl Renewal {
         // A failover can undo an eviction, which is possible only after the lease has run out.
         let may_be_undone = *replication_id != self.replication_id && !cx.leases.is_held(cx.now);
         let has_rejoined = joined != self.joined || may_be_undone;
+        let has_old_relay = version.number()? < u64::from(PROTOCOL_MIN);
         let reading = Reading {
             own,
             sent: sent.at,
@@ -184,7 +185,6 @@ impl Renewal {
             live: decode_sessions(live)?,
             stopped: decode_sessions(stopped)?,
             without_webhooks: decode_sessions(without_webhooks)?,
-            version: version.number()?,
             was_evicted: cx.leases.own() == Some(own) && has_rejoined,
             counts_absence: counts_absence.number()? == 1,
         };
@@ -194,7 +194,6 @@ impl Renewal {
 
         let limits = limits.items()?;
         let millis = millis.number()?;
-        let has_old_relay = reading.version < PROTOCOL_MIN.into();
         let listed = reading.live.len();
         cx.leases = cx.leases.next(reading);
         let are_all_listed = cx.leases.nodes().len() == listed;

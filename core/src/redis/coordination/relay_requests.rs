@@ -298,7 +298,6 @@ impl Part for Requests {
     }
 
     fn tick(&mut self, cx: &mut Context) {
-        // Relays of 0.10 take a subscriber of the revocations that lacks this topic for a relay without a lease.
         self.port.listen(cx, &topic_for_all(cx));
         self.release_deletions(cx);
         let now = cx.now;

@@ -1,6 +1,6 @@
 // The tasks of a work queue by state. An operator can add, run, cancel and retry them.
 
-import { ApiError, path, request } from './api.js';
+import { path, request } from './api.js';
 import { confirmChange } from './dialog.js';
 import { html, update } from './dom.js';
 import { NONE, date, duration, exact, truncated } from './format.js';
@@ -105,10 +105,9 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
         const attempt = first ?? { key: crypto.getRandomValues(new Uint32Array(4)).join('-'), time: Date.now() };
         attempts.set(task, attempt);
         const resent = first && Math.max(0, Date.now() - first.time);
-        /** @type {{ data: { cursor: string, at?: number } }} */
+        /** @type {{ data: { cursor: string } }} */
         const receipt = await request(path('channels', id, 'messages'), { method: 'POST', query: { ...query, resent }, text: data.value, key: attempt.key });
         queue.onChange();
-        if (query.at && receipt.data.at === undefined) throw new ApiError(501, 'This node has ignored the due time, so the task was added without it.');
         return withId('Added task ', receipt.data.cursor, '.');
       },
     });

@@ -1,6 +1,6 @@
 // The button that pauses or resumes a work queue.
 
-import { ApiError, path, request } from './api.js';
+import { path, request } from './api.js';
 import { confirmChange } from './dialog.js';
 import { html, update } from './dom.js';
 import { duration } from './format.js';
@@ -35,7 +35,6 @@ export function pauseButton(onChange) {
             /** @type {{ data?: { for?: number } | null }} */
             const { data } = await request(path('channels', channel.id, route), { method: 'POST', query, body });
             onChange();
-            if (body && !data?.for) throw new ApiError(501, 'This node has ignored the duration, so the queue is paused until you resume it.');
             return withId(`${result} `, name, data?.for ? ` for ${duration(data.for)}.` : '.');
           },
         });

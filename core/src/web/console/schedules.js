@@ -18,7 +18,7 @@ import { badge, card, channelLink, code, moment, rowButton, withId } from './wid
  * @property {number | null} next
  * @property {number | null} last
  * @property {string | null} [lastState]
- * @property {'file' | 'api'} [source] A node of 0.10 omits it, and has only the file's schedules.
+ * @property {'file' | 'api'} source
  * @property {boolean} [disabled]
  */
 

@@ -37,7 +37,7 @@ const FILES: [Limits; 4] = [
     Limits { ttl: 1_000, ..Limits::HIGH },
 ];
 /// The middle of a lease without limits, and with the digest of a file that no other relay has.
-const UNKNOWN_LEASE: &str = "v12 r1";
+const UNKNOWN_LEASE: &str = "v13 r1";
 
 #[derive(Default)]
 struct Room {

@@ -1,13 +1,11 @@
-//! Escapes in names and groups: every id has its own channel, and an escape needs the setting and reaches no older node or relay.
+//! Escapes in names and groups: every id has its own channel, and an escape needs the setting.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wrs_core::unstable::settings::PROTOCOL_MIN;
-use wrs_tests::kit::node::{Node, START};
 use wrs_tests::mutation::{Mutation, OF_ESCAPES, switch_on};
 
-use super::app::{API_TOKEN, App, body, settings_with};
+use super::app::{API_TOKEN, App, body};
 use super::auth::{assert_has, attempt};
 use super::relays::{Kind, Relays, on_each_engine};
 
@@ -116,7 +114,8 @@ fn a_user_gets_only_the_group_of_their_own_id() {
 }
 
 /// Uses an id with and without an escape in every place that takes one. The refusals must have this status and text.
-fn assert_only_escapes_are_refused(app: &mut App, status: &str, reason: &str) {
+fn assert_only_escapes_are_refused(app: &mut App) {
+    let reason = "escapes = true";
     for (id, is_refused) in [("a!3Ab", true), ("ab", false)] {
         for (method, target, text) in [
             ("PUT", "/channels/other:ID", r#"{"pattern":"pub-sub"}"#),
@@ -132,7 +131,7 @@ fn assert_only_escapes_are_refused(app: &mut App, status: &str, reason: &str) {
         ] {
             let result = call(app, method, &target.replace("ID", id), API_TOKEN, &text.replace("ID", id));
             let is_expected = if is_refused {
-                result.starts_with(status) && result.contains(reason)
+                result.starts_with("400") && result.contains(reason)
             } else {
                 result.starts_with("20")
             };
@@ -151,17 +150,9 @@ fn assert_only_escapes_are_refused(app: &mut App, status: &str, reason: &str) {
 }
 
 #[test]
-fn beside_an_older_node_only_what_has_an_escape_is_refused() {
-    let settings = settings_with(&namespaces(), &["WRS_DATA_DIR=data", ESCAPES]);
-    let settings: Vec<_> = settings.iter().map(String::as_str).collect();
-    let mut app = App { node: Node::start_with(&settings, |config| config.protocol = PROTOCOL_MIN) };
-    assert_only_escapes_are_refused(&mut app, "503", "older version");
-}
-
-#[test]
 fn without_the_setting_only_what_has_an_escape_is_refused() {
     let mut app = App::start(&namespaces(), &["WRS_DATA_DIR=data"]);
-    assert_only_escapes_are_refused(&mut app, "400", "escapes = true");
+    assert_only_escapes_are_refused(&mut app);
     let token = app.jwt("sam 24", &json!({}));
     assert_has(&read(&mut app, "user:sam!2024", &token), &["400 bad-name", "segment()"]);
 }
@@ -215,25 +206,6 @@ fn relays_share_the_history_presence_feed_and_snapshot_of_an_escaped_name() {
 }
 
 #[test]
-fn no_escape_reaches_the_engine_while_an_older_relay_has_a_lease() {
-    let mut relays = start_relays(Kind::Single);
-    let statuses = |relays: &mut Relays| {
-        let requests =
-            [("POST", "user:ab/messages", "x"), ("POST", "user:a!3Ab/messages", "x"), ("PUT", "feed:a", FEED)];
-        requests.map(|(method, path, text)| {
-            relays.request(0, method, &format!("/channels/{path}"), API_TOKEN, "", text).status
-        })
-    };
-    let now = START * 1_000 + relays.now().as_millis() as u64;
-    relays.command(&["HSET", "wrs:{revocations}:nodes", "00000000000000aa", &format!("{now} v12 {now}")]);
-    relays.wait(2 * SECOND);
-    assert_eq!(statuses(&mut relays), [200, 503, 503]);
-    assert!(!relays.keys().concat().contains('!'), "{:?}", relays.keys());
-    relays.wait(10 * SECOND);
-    assert_eq!(statuses(&mut relays), [200, 200, 201]);
-}
-
-#[test]
 #[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn these_tests_notice_each_mutant() {
     for (fault, what) in OF_ESCAPES {
@@ -244,8 +216,7 @@ fn these_tests_notice_each_mutant() {
             Mutation::AcceptsAnyEscape => a_refusal_shows_the_escaped_spelling,
             Mutation::AllowsUnescapedGroup => a_user_gets_only_the_group_of_their_own_id,
             Mutation::AcceptsEscapesWithoutSetting => without_the_setting_only_what_has_an_escape_is_refused,
-            Mutation::IgnoresOlderRelays => no_escape_reaches_the_engine_while_an_older_relay_has_a_lease,
-            _ => beside_an_older_node_only_what_has_an_escape_is_refused,
+            other => panic!("{other:?} has no scenario"),
         };
         switch_on(Some(*fault));
         assert!(std::panic::catch_unwind(scenario).is_err(), "not noticed: {what}");

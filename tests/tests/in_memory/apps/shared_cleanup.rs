@@ -234,7 +234,7 @@ fn a_reload_of_all_relays_is_not_logged_as_a_difference() {
 #[test]
 fn beside_a_relay_with_unknown_limits_even_a_full_engine_is_not_trimmed() {
     // A relay with another file omits its limits until it has seen that the digests differ.
-    let middle = "v12 r1";
+    let middle = "v13 r1";
     let relays = &mut start(Kind::Single, 1, 10);
     // Only the deferred task can find the room again.
     relays.engine().denied.insert("scan".to_owned());
@@ -259,7 +259,7 @@ fn the_limits_of_another_relay_are_known_by_their_digest() {
     reload(relays, 0, 5);
     relays.wait(SECOND / 2);
     let own = leases(relays).remove(0);
-    let middle = format!("v12 {}", own.split(' ').find(|part| part.starts_with('r')).unwrap());
+    let middle = format!("v13 {}", own.split(' ').find(|part| part.starts_with('r')).unwrap());
     wait_beside_other(relays, &middle, 2);
     reload(relays, 0, 2);
     wait_beside_other(relays, &middle, 1);

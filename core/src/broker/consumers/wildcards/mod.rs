@@ -25,9 +25,8 @@ use std::time::Duration;
 use crate::base::allowance::next_iteration;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, FIRST_SHARD, ShardId};
-use crate::base::name::{ChannelName, SEPARATOR, has_escape};
+use crate::base::name::{ChannelName, SEPARATOR};
 use crate::base::time::{Time, earlier};
-use crate::base::versions::ESCAPES_SINCE;
 use crate::broker::bus::interface::{
     AdapterId, Batch, Key, MatchedContent, MatchedItem, Notification, Publication, ShardAddr, Tag, WildcardEvent,
     WildcardRefusal,
@@ -248,10 +247,6 @@ impl Wildcards {
 
     /// An epoch is open, so the patterns can be announced.
     pub(in crate::broker) fn resume(&mut self, bus: &mut Bus) {
-        // A node may have been rolled back to a version that cannot read them.
-        if !bus.all_support(ESCAPES_SINCE) {
-            self.close(bus, |pattern| has_escape(pattern.as_str()));
-        }
         self.schedule(bus);
     }
 

@@ -15,7 +15,6 @@ use super::tombstones::{Step, Tombstones};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{FIRST_SHARD, NodeId, NodeSession};
 use crate::base::time::Time;
-use crate::base::versions::FORMAT_7_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::control::{ControlRequests, Proposer};
 use crate::context::Phase;
@@ -233,8 +232,8 @@ impl Coordinator {
         let command = match self.founded {
             _ if self.is_proposing => return,
             Some(founding) => StorageCommand::Found(founding),
-            None if self.has_format_7 && !bus.catalogue.storage().has_format_7 && bus.all_support(FORMAT_7_SINCE) => {
-                let message = "The storage now has format 7, which version 0.10 cannot read.".to_owned();
+            None if self.has_format_7 && !bus.catalogue.storage().has_format_7 => {
+                let message = "The storage now has format 7.".to_owned();
                 bus.out.log(Event::StorageInfo { message });
                 StorageCommand::Format7Used
             }

@@ -9,7 +9,6 @@ use wrs_storage::protocol::{
 
 use crate::auth::account::digest;
 use crate::base::id::ChannelId;
-use crate::base::versions::FORMAT_7_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::history::Batch;
 use crate::codec::end::has_end;
@@ -88,7 +87,7 @@ pub(super) fn append_quota(bus: &Bus, id: ChannelId, frames: &[u8]) -> Option<Qu
 }
 
 /// Completes a worker's command. The error and the stack of a nack count towards the namespace's quota, and the delay of a release is on the
-/// wall clock once every node supports that.
+/// wall clock.
 pub(super) fn complete(bus: &Bus, id: ChannelId, operation: Operation) -> Operation {
     match operation {
         Operation::NackWithFailure { lease, delay_ms, is_dead, error, failure } if let Some(quota) = quota(bus, id) => {
@@ -97,7 +96,7 @@ pub(super) fn complete(bus: &Bus, id: ChannelId, operation: Operation) -> Operat
         Operation::NackUntil { lease, at, error, failure, .. } => {
             Operation::NackUntil { lease, at, error, failure, quota: quota(bus, id) }
         }
-        Operation::GiveBack { lease, delay_ms: delay_ms @ 1.. } if bus.all_support(FORMAT_7_SINCE) => {
+        Operation::GiveBack { lease, delay_ms: delay_ms @ 1.. } => {
             Operation::Postpone { lease, wait: Wait::For(delay_ms), time: bus.millis(), pauses: false }
         }
         other => other,

@@ -9,7 +9,6 @@ use wrs_storage::protocol::{
 use super::wildcards::FollowsAll;
 use super::{Disk, Query, Write, key_of};
 use crate::base::id::ChannelId;
-use crate::base::versions::EARLIER_LOGS_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Notification, Tag};
 use crate::broker::history::event::{ConsumerEvent, Extent, StoreEvent, WatchEvent};
@@ -248,7 +247,7 @@ impl Disk {
                 return self.on_offsets(bus, channel, Ticket(ticket), offsets);
             }
             (Query::NextPage(channel, key, consumer, Some(wanted)), Response::Page { page, .. })
-                if page.resume == Resume::Gap(None) && bus.all_support(EARLIER_LOGS_SINCE) =>
+                if page.resume == Resume::Gap(None) =>
             {
                 let request = Request::ReadEarlierLog { ticket, channel: key, wanted };
                 return self.query(bus, ticket, request, Query::NextPage(channel, key, consumer, None));

@@ -18,7 +18,6 @@ use crate::base::boxed_map::{Boxable, BoxedMap};
 use crate::base::id::NodeSession;
 use crate::base::serial_map::SerialMap;
 use crate::base::time::Time;
-use crate::base::versions::FORMAT_7_SINCE;
 use crate::broker::bus::{Bus, StoreTimer, Timer};
 
 /// How long a request waits for a leader. An election takes less.
@@ -157,10 +156,10 @@ impl<W, Q: Boxable> Session<W, Q> {
         }
     }
 
-    /// Asks for storage format 7 before all later writes, if every node supports it. There is no way back to the previous release from
-    /// that format, so only a new feature or a task that waits for its delay or backoff asks for it.
+    /// Asks for storage format 7 before all later writes. As in 0.11, only a feature of that format or a task that waits for its delay or
+    /// backoff asks for it.
     pub(super) fn use_format_7(&mut self, bus: &mut Bus) {
-        if !self.uses_format_7 && bus.all_support(FORMAT_7_SINCE) {
+        if !self.uses_format_7 {
             self.uses_format_7 = true;
             send(bus, self.leader, Request::UseFormat7);
         }

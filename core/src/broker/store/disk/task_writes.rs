@@ -1,5 +1,5 @@
 //! Chooses the write for tasks that need more than a plain append: replacements, joined publishes, timers, and tasks that the partition
-//! must check or count for their author. Each takes the oldest operation that can express it, because older nodes lack the newer ones.
+//! must check or count for their author. Each takes the oldest operation that can express it, because the newer ones switch the store to format 7.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ fn owner(bus: &Bus, queue: ChannelId, frames: &[u8]) -> Option<String> {
     let ([user, ..], ..) = frame::annotated(frames).next()?;
     let user = str::from_utf8(user).ok().filter(|user| !user.is_empty())?;
     // Without escapes, the application can only use the id itself as the group.
-    Some(if bus.common.check_escapes(bus.members()).is_ok() { escape(user).to_string() } else { user.to_owned() })
+    Some(if bus.check_escapes().is_ok() { escape(user).to_string() } else { user.to_owned() })
 }
 
 /// Returns the schedules whose runs the tasks could be taken for, by their names or their groups.
