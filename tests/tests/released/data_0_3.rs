@@ -159,7 +159,9 @@ impl Node<'_> {
     /// Checks a channel's settings, and that only its token opens it.
     pub(crate) fn check_settings(&self, wanted: &Value) -> Channel {
         let (server, found) = (self.server, self.describe(wanted));
-        for field in SHOWN.split(' ').filter(|field| wanted.get(field).is_some()) {
+        // A channel that differs from its namespace may get other settings, but stays the same channel.
+        let shown = if wanted.get("differs").is_some() { "id name pattern durable" } else { SHOWN };
+        for field in shown.split(' ').filter(|field| wanted.get(field).is_some()) {
             assert_contains(&found[field], &wanted[field]);
         }
         if let Some(counts) = wanted["tasks"].get("counts") {

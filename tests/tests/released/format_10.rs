@@ -120,7 +120,7 @@ impl Queue<'_> {
 }
 
 /// The latest past time with this month, day, hour and minute in UTC, in Unix milliseconds.
-fn latest_yearly_run(time: &[Value]) -> i64 {
+pub(crate) fn latest_yearly_run(time: &[Value]) -> i64 {
     let [month, day, hour, minute] = [0, 1, 2, 3].map(|field| time[field].as_i64().unwrap() as i8);
     let now = jiff::Timestamp::from_second(now() as i64).unwrap();
     let this_year = jiff::tz::Offset::UTC.to_datetime(now).year();

@@ -28,7 +28,6 @@ mod format_13;
 mod format_9;
 mod multiplexed;
 mod release;
-mod store_7;
 
 use std::path::{Path, PathBuf};
 
@@ -50,6 +49,8 @@ release::release_tests!(data_0_6, folder: "4a74399", namespaces: "jobs, room, st
 release::release_tests!(data_0_7, folder: "ecce06d", namespaces: "jobs, room, stream, user");
 // Series of failures, records by their group, batches of differing tasks, and a store whose records exceed their room.
 release::release_tests!(data_0_8, folder: "cf99715", namespaces: "jobs, room, stream, user");
+// Timers, timed pauses, unordered groups, stored schedules, escapes, and rooms that were converted to durable ones.
+release::release_tests!(data_0_11, folder: "b855f32", namespaces: "jobs, room, stream, user");
 
 #[test]
 fn released_data_directories_open_with_smol() {
@@ -79,8 +80,7 @@ fn every_folder_opens(kind: Kind) {
             data_names::FOLDER,
             data_durable::FOLDER,
             data_tasks::FOLDER,
-            format_13::FOLDER,
-            store_7::FOLDER,
+            data_0_11::FOLDER,
         ];
         if folder.join("data").is_dir() && !checked_elsewhere.iter().any(|own| folder.ends_with(own)) {
             stores += folder_opens(kind, &folder, &SETTINGS, holds);

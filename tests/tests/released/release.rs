@@ -18,6 +18,7 @@ use crate::duplicates::Duplicates;
 use crate::format_9::{check_bulk, check_generations, check_numbered_keys};
 use crate::format_10::Queue;
 use crate::format_11::{await_metric, remove_workers};
+use crate::format_13::check_stored_schedules;
 use crate::multiplexed::{check_batch_keys, check_presence, check_wildcard};
 use crate::{released, start_copy, text};
 
@@ -233,6 +234,13 @@ fn check_store(servers: &[&Server], store: &Value) {
             stored.queue(store).check_schedules();
         } else if let Some(shrunk) = wanted.get("shrunk") {
             stored.queue(store).check_shrunk_records(shrunk);
+        } else if let Some(timers) = wanted.get("timers") {
+            stored.queue(store).check_timers(items(timers));
+        } else if let Some(turns) = wanted.get("turns") {
+            stored.queue(store).check_turns(items(turns));
+        } else if items(&store["storedSchedules"]).iter().any(|stored| stored["definition"]["queue"] == wanted["name"])
+        {
+            // Its tasks are checked with the schedules.
         } else if wanted.get("queue").is_some() {
             stored.check_queue(store);
         } else if let Some(bulk) = wanted.get("bulk") {
@@ -248,10 +256,15 @@ fn check_store(servers: &[&Server], store: &Value) {
             stored.check_change(change);
         }
         if let Some(tokens) = wanted.get("tokens") {
-            earlier::check_tokens(server, &channel, items(tokens), false);
+            // A channel from first use has no token, and a JWT may not list the scoped ones.
+            let token = wanted["token"].as_str().unwrap_or(API_TOKEN).to_owned();
+            earlier::check_tokens(server, &Channel { id: channel.id.clone(), token }, items(tokens), false);
         }
     }
     node(0).check_catalogue(store);
+    if store.get("storedSchedules").is_some() {
+        check_stored_schedules(&node(servers.len() - 1), store);
+    }
     if store["taskRecords"].as_u64() > Some(0) {
         let (channel, wanted) = find(store, |channel| channel["finished"].is_array() && channel["drops"] != true);
         Queue { node: node(0), channel: &channel, wanted, is_restored }.check_eviction();
@@ -472,6 +485,7 @@ impl Stored<'_> {
             }
         }
         self.queue(store).check_controls();
+        self.queue(store).check_group_sizes();
         if let Some(records) = self.wanted.get("finished") {
             // A backup has no records.
             self.queue(store).check_records(if self.is_restored { &[] } else { items(records) });
