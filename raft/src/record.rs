@@ -7,7 +7,7 @@
 //! | header, 64 bytes | |
 //! |---|---|
 //! | 0 | magic, 8 bytes: `wrsraft` and a zero |
-//! | 8 | version, u16: 2 |
+//! | 8 | version, u16: 2, or 3 if the segment is marked |
 //! | 10 | zero, u16 |
 //! | 12 | CRC-32C of the header, this field taken as zero, u32 |
 //! | 16 | cluster, u64 |
@@ -82,6 +82,8 @@ pub struct Record {
 const SEGMENT_MAGIC: &[u8; 8] = b"wrsraft\0";
 const FRAME_MAGIC: &[u8; 4] = b"wrsR";
 const VERSION: u16 = 2;
+/// It has the same layout.
+const MARKED_VERSION: u16 = 3;
 /// Bytes of a segment's header.
 pub const SEGMENT_HEADER_BYTES: usize = 64;
 /// The offset of the checksum in a segment's header.
@@ -112,6 +114,8 @@ pub struct Segment {
     pub number: u64,
     /// Drawn at random for each segment.
     pub salt: u64,
+    /// Whether the header has version 3. The application uses that to make its earlier builds refuse the log as newer.
+    pub is_marked: bool,
 }
 
 impl Segment {
@@ -125,7 +129,7 @@ impl Segment {
     fn with_crc(&self, crc: u32) -> BytesMut {
         let mut out = BytesMut::with_capacity(SEGMENT_HEADER_BYTES);
         out.put_slice(SEGMENT_MAGIC);
-        out.put_u16_le(VERSION);
+        out.put_u16_le(if self.is_marked { MARKED_VERSION } else { VERSION });
         out.put_u16_le(0);
         out.put_u32_le(crc);
         for number in [self.cluster.0, self.node.0, self.incarnation.0, self.number, self.salt, 0] {
@@ -152,6 +156,7 @@ impl Segment {
                 incarnation: Incarnation(incarnation),
                 number,
                 salt,
+                is_marked: version == MARKED_VERSION,
             };
             (magic == SEGMENT_MAGIC.as_slice()).then_some((version, segment))
         };
@@ -164,7 +169,7 @@ impl Segment {
         if sum.to_le_bytes().as_slice() != crc {
             return Err(RecoverError::Header);
         }
-        if version != VERSION {
+        if !matches!(version, VERSION | MARKED_VERSION) {
             return Err(RecoverError::Version { version });
         }
         if segment.encode() != whole { Err(RecoverError::Header) } else { Ok(segment) }
@@ -341,7 +346,7 @@ impl fmt::Display for RecoverError {
             RecoverError::Empty => f.write_str("there are no segments"),
             RecoverError::Header => f.write_str("a segment has no header"),
             RecoverError::Version { version } => {
-                write!(f, "a segment has format version {version}, but this build uses version {VERSION}")
+                write!(f, "a segment has format version {version}, but this build reads up to {MARKED_VERSION}")
             }
             RecoverError::Foreign { at } => write!(f, "segment {at} does not belong to this log"),
             RecoverError::Corrupt { at, offset, record } => {
@@ -411,7 +416,12 @@ fn headers(segments: &[Bytes]) -> Result<Vec<Segment>, RecoverError> {
             header => header?,
         };
         if let Some(before) = headers.last() {
-            let next = Segment { number: before.number.wrapping_add(1), salt: header.salt, ..*before };
+            let next = Segment {
+                number: before.number.wrapping_add(1),
+                salt: header.salt,
+                is_marked: header.is_marked,
+                ..*before
+            };
             if header != next {
                 return Err(RecoverError::Foreign { at });
             }

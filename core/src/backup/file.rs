@@ -7,7 +7,7 @@
 //! | Kind | Count | Payload |
 //! |---|---|---|
 //! | 1 | One | The [`Header`] as JSON |
-//! | 2 | One or more | A part of the control plane's snapshot |
+//! | 2 | One or more | A part of the control plane's snapshot, which may be empty |
 //! | 3 | Any | Rows of the store, as a list of keys and values in postcard |
 //! | 4 | One | None. The backup is complete. |
 //! | 5 | | Why the node has abandoned the backup, as text. It ends an incomplete file. |
@@ -17,7 +17,7 @@ use crc32fast::Hasher;
 use serde::{Deserialize, Serialize};
 
 use super::Contents;
-use crate::control_plane::{self, offline};
+use crate::control_plane::{label, offline};
 
 /// The first bytes of a backup. A transfer that converts line breaks changes them.
 pub const MAGIC: &[u8] = b"wrs backup\0\r\n\x1a\n\0";
@@ -67,7 +67,11 @@ impl Writer {
         writer
     }
 
+    /// Writes at least one record, because the next part is made when the output of this one has been sent.
     pub(crate) fn catalogue(&mut self, bytes: &[u8]) {
+        if bytes.is_empty() {
+            self.record(CATALOGUE, bytes);
+        }
         for part in bytes.chunks(CATALOGUE_PART_BYTES) {
             self.record(CATALOGUE, part);
         }
@@ -133,7 +137,11 @@ impl Reader {
             match (std::mem::replace(&mut self.last_kind, kind), kind) {
                 (0, HEADER) => self.header = Some(serde_json::from_slice(&payload).map_err(|_| self.damaged())?),
                 (HEADER | CATALOGUE, CATALOGUE) if (self.catalogue.len() as u64) < CATALOGUE_BYTES_MAX => {
-                    self.catalogue.put_slice(&payload)
+                    self.catalogue.put_slice(&payload);
+                    // What follows may be of unknown kinds, which would look like damage.
+                    if let (Some(_), Some(header)) = (label::if_newer(&self.catalogue), &self.header) {
+                        return Err(format!("the backup needs a newer version of wrs: {} or later", header.release));
+                    }
                 }
                 (CATALOGUE | ROWS, ROWS) => {
                     self.row_bytes += payload.len() as u64;
@@ -171,9 +179,6 @@ impl Reader {
             _ if size == 0 => return Err("the file is empty".to_owned()),
             _ => return Err(format!("the backup is incomplete: it ends after {size} bytes")),
         };
-        if self.catalogue.first().is_some_and(|version| *version > control_plane::VERSION) {
-            return Err(format!("the backup needs wrs {} or later", header.release));
-        }
         let catalogue = offline::read_snapshot(&self.catalogue.freeze());
         Ok((header, Contents(catalogue.ok_or("the backup is damaged: its list of channels cannot be read")?)))
     }
@@ -186,8 +191,11 @@ impl Reader {
         let Some(mut version) = self.input.get(MAGIC.len()..MAGIC.len() + 4) else { return Ok(false) };
         match version.get_u32_le() {
             FORMAT => drop(self.consume(MAGIC.len() + 4)),
+            0 => return Err(self.damaged()),
             other => {
-                return Err(format!("the backup has format {other}, and this version of wrs reads format {FORMAT}"));
+                return Err(format!(
+                    "the backup needs a newer version of wrs: it has format {other}, and this version reads format {FORMAT}"
+                ));
             }
         }
         Ok(true)
@@ -244,10 +252,9 @@ mod tests {
     use crate::model::catalogue::Catalogue;
 
     /// The start with the header, the catalogue, two records of rows, and the end.
-    fn parts(change_snapshot: impl FnOnce(&mut Vec<u8>)) -> [BytesMut; 5] {
+    fn parts() -> [BytesMut; 5] {
         let mut writer = Writer::new(&Header { time: 1, release: "9.9.9".to_owned(), storage_bytes: 6 });
-        let mut snapshot = Export::new(Catalogue::new()).flatten().collect();
-        change_snapshot(&mut snapshot);
+        let snapshot: Vec<u8> = Export::new(Catalogue::new()).flatten().collect();
         let mut part = |write: &dyn Fn(&mut Writer)| {
             write(&mut writer);
             writer.take()
@@ -274,7 +281,7 @@ mod tests {
 
     #[test]
     fn a_backup_is_read_in_pieces_of_any_size() {
-        let file = parts(|_| ()).concat();
+        let file = parts().concat();
         for step in 1..=file.len() {
             assert_eq!(read(&file, step).unwrap(), b"onetwo");
         }
@@ -282,7 +289,7 @@ mod tests {
 
     #[test]
     fn every_cut_and_every_changed_bit_is_refused() {
-        let file = parts(|_| ()).concat();
+        let file = parts().concat();
         for at in 0..file.len() {
             let error = read(&file[..at], 7).unwrap_err();
             assert!(error.contains(if at == 0 { "empty" } else { "incomplete" }), "{error}");
@@ -296,7 +303,7 @@ mod tests {
 
     #[test]
     fn missing_repeated_and_swapped_records_are_refused() {
-        let parts = parts(|_| ());
+        let parts = parts();
         for order in [&[0, 1, 2, 4][..], &[0, 1, 4], &[0, 1, 3, 2, 4], &[0, 1, 2, 2, 3, 4], &[0, 1, 2, 3, 4, 4]] {
             let file: Vec<u8> = order.iter().flat_map(|index| parts[*index].to_vec()).collect();
             assert!(read(&file, 7).unwrap_err().contains("damaged"), "{order:?}");
@@ -304,10 +311,18 @@ mod tests {
     }
 
     #[test]
+    fn a_newer_backup_is_not_called_damaged_whatever_follows_its_label() {
+        let mut writer = Writer::new(&Header { time: 1, release: "9.9.9".to_owned(), storage_bytes: 0 });
+        writer.catalogue(&[]);
+        writer.catalogue(&[crate::settings::PROTOCOL + 1]);
+        writer.record(FAILURE + 1, b"a new kind of record");
+        assert_eq!(read(&writer.take(), 64).unwrap_err(), "the backup needs a newer version of wrs: 9.9.9 or later");
+    }
+
+    #[test]
     fn a_refusal_names_its_cause() {
         let refusal = |file: &[u8]| read(file, 64).unwrap_err();
-        assert_eq!(refusal(&parts(|snapshot| snapshot[0] = u8::MAX).concat()), "the backup needs wrs 9.9.9 or later");
-        assert!(refusal(&[MAGIC, &[2, 0, 0, 0]].concat()).contains("has format 2"));
+        assert!(refusal(&[MAGIC, &[2, 0, 0, 0]].concat()).contains("newer version of wrs: it has format 2"));
         assert!(refusal(b"\x1f\x8b\x08").contains("compressed"));
         assert!(refusal(b"wrs backup\0\r\r\n").contains("as text"));
         let mut writer = Writer::new(&Header { time: 1, release: String::new(), storage_bytes: 0 });

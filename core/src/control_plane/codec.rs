@@ -15,7 +15,7 @@ use crate::base::id::{ChannelId, NodeSession};
 use crate::model::catalogue::{Command, CreationLimits, Removal};
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
-use crate::model::storage::StorageCommand;
+use crate::model::storage::{StorageCommand, StorageState};
 use crate::record::channel_codec::{
     base_version, put_attributes, put_channel, put_storage_settings, put_whole, read_attributes, read_channel, read_id,
     read_storage_settings, read_whole,
@@ -81,13 +81,13 @@ impl Logged {
         !matches!(self.command, Command::Node(_))
     }
 
-    /// Returns the protocol version required to read this entry.
+    /// Returns the protocol version required to read this entry. The [labels](super::label) of snapshots and backups follow from it.
     pub(super) fn since(&self) -> u8 {
         match &self.command {
             Command::Create { channel, .. } => channel.since(),
             Command::Update { channel, changes_features: true, .. } => channel.since().max(FEATURE_UPDATES_SINCE),
             Command::Update { channel, .. } => channel.since().max(UPDATES_SINCE),
-            Command::Convert { .. } => CONVERSIONS_SINCE,
+            Command::Convert { channel, .. } => channel.since().max(CONVERSIONS_SINCE),
             Command::Delete { .. } | Command::Reset | Command::Node(_) => FIRST_VERSION,
             Command::Hook { change, .. } if change.sets_push_options() => TASKS_SINCE,
             Command::Hook { change, .. } if change.sets_options() => STORAGE_SINCE,
@@ -101,7 +101,14 @@ impl Logged {
             Command::Storage(StorageCommand::Version11Used) => 11,
             Command::Storage(StorageCommand::Version12Used) => 12,
             Command::Storage(StorageCommand::Format7Used) => FORMAT_7_SINCE,
-            Command::Storage(_) => STORAGE_SINCE,
+            Command::Storage(StorageCommand::Found(_) | StorageCommand::Purged(_)) => STORAGE_SINCE,
+            Command::Storage(StorageCommand::Replace(StorageState { founding: _, tombstones: _, has_format_7 })) => {
+                if *has_format_7 {
+                    FORMAT_7_SINCE
+                } else {
+                    STORAGE_SINCE
+                }
+            }
         }
     }
 }

@@ -8,6 +8,7 @@
 //! Invariant: a node that has lost its votes or acknowledged entries never continues under the same identity.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Display;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use wrs_raft::record::{self, RecoverError, SEGMENT_HEADER_BYTES, Segment};
@@ -16,7 +17,7 @@ use wrs_raft::{Boot, ClusterId, Incarnation, Input, Record, RecordId, SnapshotMe
 
 use super::convert::raft_id;
 use super::snapshot::SEAL_BYTES;
-use super::{Cluster, Directive, StartError, draw, id_length, snapshot};
+use super::{Cluster, Directive, StartError, VERSION, draw, id_length, label, snapshot};
 use crate::base::id::NodeId;
 use crate::base::random::Random;
 use crate::base::time::Time;
@@ -25,6 +26,10 @@ use crate::record::fields::Reader;
 
 const IDENTITY_MAGIC: u64 = u64::from_le_bytes(*b"wrsnode1");
 const SNAPSHOT_MAGIC: u64 = u64::from_le_bytes(*b"wrssnap1");
+
+/// Release 0.11 takes a snapshot with a higher label than this for damage, and suggests an empty directory. It does recognize a newer
+/// segment, which it reads first. So the segments that may refer to such a snapshot are [`Segment::is_marked`].
+const UNMARKED_VERSION_MAX: u8 = 13;
 
 /// The node's identity, which lasts as long as its data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -156,11 +161,14 @@ fn unusable(why: impl ToString) -> StartError {
     StartError::Stored(format!("{}; restore a complete backup with `wrs restore`, or {REMEDY}", why.to_string()))
 }
 
+/// Unlike [`unusable`], this must not suggest anything that would discard the directory.
+fn too_new(why: impl Display) -> StartError {
+    StartError::Stored(format!("the data directory needs a newer version of wrs: {why}; run the version that wrote it"))
+}
+
 fn log_error(error: RecoverError) -> StartError {
     match error {
-        RecoverError::Version { .. } => {
-            StartError::Stored(format!("cannot read the log: {error}; run the version of wrs that wrote it"))
-        }
+        RecoverError::Version { .. } => too_new(error),
         _ => unusable(format!("cannot read the log: {error}")),
     }
 }
@@ -226,6 +234,11 @@ fn recover(identity: Identity, mut disk: Disk, files: &BTreeMap<FileName, Bytes>
     let mut raw = Bytes::new();
     if let Some(sealed) = files.get(&FileName::Snapshot(index)) {
         raw = unseal(SNAPSHOT_MAGIC, sealed).ok_or_else(|| unusable(format!("snapshot {index} is damaged")))?;
+        if let Some(label) = label::if_newer(&raw) {
+            return Err(too_new(format!(
+                "snapshot {index} has format {label}, and this version reads up to {VERSION}"
+            )));
+        }
         decoded = Some(snapshot::read(&raw).ok_or_else(|| unusable(format!("snapshot {index} cannot be read")))?);
     } else if index > 1 {
         return Err(unusable(format!("snapshot {index}, which the log depends on, is missing")));
@@ -267,6 +280,7 @@ pub(super) fn new_cluster_files(snapshot: &[u8], node: NodeId, random: &mut Rand
         incarnation: Incarnation(identity.incarnation),
         number: 1,
         salt: random.bits(),
+        is_marked: snapshot.first().is_some_and(|label| *label > UNMARKED_VERSION_MAX),
     };
     let Boot { hard, snapshot: meta, .. } = Boot::found([raft_id(node)]);
     let record = Record {
@@ -369,6 +383,7 @@ impl Cluster {
             incarnation: Incarnation(incarnation),
             number: disk.segment.number + 1,
             salt,
+            is_marked: self.log_version > UNMARKED_VERSION_MAX,
         };
         disk.offset = SEGMENT_HEADER_BYTES as u64;
         disk.segments.push(disk.segment.number);
@@ -514,6 +529,6 @@ mod tests {
         assert!(error.starts_with("WRS_DATA_DIR: cannot read the log: there are no segments; restore"), "{error}");
         assert!(error.contains("or start with an empty directory") && error.lines().count() == 1, "{error}");
         let newer = log_error(RecoverError::Version { version: 9 }).to_string();
-        assert!(newer.ends_with("run the version of wrs that wrote it"), "{newer}");
+        assert!(newer.ends_with("run the version that wrote it"), "{newer}");
     }
 }

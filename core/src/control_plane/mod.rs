@@ -42,6 +42,9 @@ mod health;
 mod id_length;
 mod indexes;
 mod joining;
+pub(crate) mod label;
+#[cfg(test)]
+mod label_tests;
 mod leader;
 mod lease;
 mod links;

@@ -7,35 +7,43 @@ use bytes::{Bytes, BytesMut};
 use wrs_raft::EntryKind;
 
 use super::snapshot::{self, Builder};
-use super::{Cluster, Directive, Start, State, VERSION, VERSION_MIN, disk};
+use super::{Cluster, Directive, Start, State, VERSION_MIN, disk, label};
 use crate::base::boxed_map::BoxedMap;
-use crate::base::id::NodeId;
+use crate::base::id::{ChannelId, NodeId};
 use crate::base::random::Random;
 use crate::base::time::Time;
 use crate::effect::FileName;
 use crate::model::catalogue::{Catalogue, Command};
 use crate::model::members::Members;
 use crate::model::storage::StorageCommand;
-use crate::record::versions::FORMAT_7_SINCE;
 use crate::settings::Config;
 use crate::webhook::HookChange;
 
-// A backup claims `VERSION_MIN`, so that the previous release can restore it. That release refuses one with an escaped name, or with
-// anything of storage format 7.
-const _: () =
-    assert!(VERSION == 13, "a backup must claim the new version if its catalogue has anything that older ones misread");
+/// The number of channels that one step of an export examines for its label.
+const LABEL_STEP_CHANNELS: usize = 2_048;
 
 /// Iterates over the encoded snapshot of a catalogue, without the cluster's members. Each part is small, so encoding never blocks long.
+/// The [`label`] comes first and depends on all channels, so a large catalogue starts with empty parts.
 #[derive(Debug)]
 pub(crate) struct Export {
     catalogue: Catalogue,
-    /// `None` after the last part.
-    builder: Option<Builder>,
+    /// It is complete after `Stage::Labeling`.
+    label: u8,
+    stage: Stage,
+}
+
+#[derive(Debug)]
+enum Stage {
+    /// With the last channel that was examined.
+    Labeling(Option<ChannelId>),
+    Writing(Builder),
+    Done,
 }
 
 impl Export {
     pub(crate) fn new(catalogue: Catalogue) -> Export {
-        Export { catalogue, builder: Some(Builder::streaming(VERSION_MIN)) }
+        // Releases before the previous one are not tested with what this one writes.
+        Export { label: VERSION_MIN.max(label::of_rest(&catalogue)), catalogue, stage: Stage::Labeling(None) }
     }
 }
 
@@ -43,14 +51,26 @@ impl Iterator for Export {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        let builder = self.builder.as_mut()?;
+        if let Stage::Labeling(last) = &mut self.stage {
+            for (id, _) in self.catalogue.range(*last).take(LABEL_STEP_CHANNELS) {
+                self.label = self.label.max(label::of_channel(&self.catalogue, id));
+                *last = Some(id);
+            }
+            if self.catalogue.range(*last).next().is_some() {
+                return Some(Bytes::new());
+            }
+            self.stage = Stage::Writing(Builder::streaming(self.label));
+        }
+        let Stage::Writing(builder) = &mut self.stage else { return None };
         if !builder.slice(&self.catalogue) {
             return Some(builder.take());
         }
         builder.add_revocations(&self.catalogue);
         builder.add_storage(&self.catalogue);
-        builder.add_trailer(VERSION_MIN, &Members::new(), &BoxedMap::new());
-        self.builder.take().map(|mut builder| builder.take())
+        builder.add_trailer(self.label, &Members::new(), &BoxedMap::new());
+        let last = builder.take();
+        self.stage = Stage::Done;
+        Some(last)
     }
 }
 
@@ -109,36 +129,9 @@ pub(crate) fn replay(files: Vec<(FileName, Bytes)>) -> Result<Catalogue, String>
 
 /// The files of a new cluster with this catalogue, whose only voter is `node`. The identity comes last.
 pub(crate) fn bootstrap(catalogue: Catalogue, node: NodeId, random: &mut Random) -> Vec<(FileName, Bytes)> {
-    // The version keeps out the nodes that could not read the snapshot.
-    let oldest = if catalogue.storage().has_format_7 { FORMAT_7_SINCE } else { VERSION_MIN };
-    let version = catalogue.range(None).map(|(_, entry)| entry.channel.since()).fold(oldest, u8::max);
     let mut snapshot = BytesMut::new();
-    for part in (Export { catalogue, builder: Some(Builder::streaming(version)) }) {
+    for part in Export::new(catalogue) {
         snapshot.extend_from_slice(&part);
     }
     disk::new_cluster_files(&snapshot, node, random)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::id::ChannelId;
-    use crate::base::name::ChannelName;
-    use crate::model::channel::Channel;
-    use crate::model::pattern::Pattern;
-    use crate::record::versions::ESCAPES_SINCE;
-
-    #[test]
-    fn a_restored_cluster_needs_the_new_version_only_for_an_escaped_name() {
-        for (name, version) in [("user:ada", VERSION_MIN), ("user:a!3Ab", ESCAPES_SINCE)] {
-            let channel = Channel { name: ChannelName::parse(name).ok(), ..Channel::new(Pattern::PubSub) };
-            let mut catalogue = Catalogue::new();
-            catalogue.apply(Time::ZERO, 1, &Command::create(ChannelId::from_bits(1, 4), channel));
-            let backup = read_snapshot(&Export::new(catalogue).flatten().collect()).unwrap();
-            assert!(backup.find(name).is_some());
-            let random = &mut Random::from_key([0; 32]);
-            let (_, snapshot) = disk::read_log(bootstrap(backup, NodeId(1), random), random).unwrap();
-            assert_eq!(snapshot.unwrap().log_version, version);
-        }
-    }
 }

@@ -8,8 +8,8 @@
 //!
 //! # Layout
 //!
-//! The first byte is the protocol version required to read the log up to this snapshot. Items follow, each prefixed
-//! with its kind:
+//! The first byte is the [`label`]: the protocol version required to read the contents, and the log up to this snapshot.
+//! Items follow, each prefixed with its kind:
 //!
 //! - 1: a channel, which replaces any earlier item for the same id
 //! - 2: a deleted channel
@@ -34,7 +34,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use wrs_raft::{Input, SnapshotMeta};
 
 use super::codec::{VERSION, put_revocation, put_scoped_token, read_revocation, read_scoped_token};
-use super::{Cluster, Directive, State, storage_codec};
+use super::{Cluster, Directive, State, label, storage_codec};
 use crate::auth::tokens::ScopedToken;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeSession};
@@ -84,6 +84,8 @@ pub(super) struct Builder {
     is_first_pass_done: bool,
     /// Channels that have changed since they were written.
     dirty: BTreeSet<ChannelId>,
+    /// The version that the channels written so far need.
+    needs: u8,
 }
 
 impl Builder {
@@ -172,10 +174,7 @@ impl Builder {
             while room > 0
                 && let Some((id, entry)) = channels.next()
             {
-                put_item(&mut self.out, id, Some(&entry.channel));
-                room = room.saturating_sub(
-                    1 + put_tokens(&mut self.out, id, catalogue) + put_hooks(&mut self.out, id, catalogue),
-                );
+                room = room.saturating_sub(self.add_channel(catalogue, id, Some(&entry.channel)));
                 self.cursor = Some(id);
             }
             self.is_first_pass_done = catalogue.range(self.cursor).next().is_none();
@@ -183,11 +182,16 @@ impl Builder {
         while room > 0
             && let Some(id) = self.dirty.pop_first()
         {
-            put_item(&mut self.out, id, catalogue.get(id).map(|entry| &entry.channel));
-            room = room
-                .saturating_sub(1 + put_tokens(&mut self.out, id, catalogue) + put_hooks(&mut self.out, id, catalogue));
+            room = room.saturating_sub(self.add_channel(catalogue, id, catalogue.get(id).map(|entry| &entry.channel)));
         }
         self.is_first_pass_done && self.dirty.is_empty()
+    }
+
+    /// Writes a channel with its scoped tokens and webhooks, or its deletion. Returns the number of these.
+    fn add_channel(&mut self, catalogue: &Catalogue, id: ChannelId, channel: Option<&Channel>) -> usize {
+        self.needs = self.needs.max(label::of_channel(catalogue, id));
+        put_item(&mut self.out, id, channel);
+        1 + put_tokens(&mut self.out, id, catalogue) + put_hooks(&mut self.out, id, catalogue)
     }
 }
 
@@ -429,6 +433,9 @@ impl Cluster {
         let Some(mut done) = self.snapshots.builder.take() else { return };
         done.add_revocations(catalogue);
         done.add_storage(catalogue);
+        if !self.require_version(done.needs.max(label::of_rest(catalogue))) {
+            return;
+        }
         let buffer = done.into_buffer(self.log_version, &self.members, self.proposals.seen());
         self.finish_snapshot(Some(buffer));
     }
@@ -481,7 +488,9 @@ impl Cluster {
                 Some(bytes)
             }
             None => {
-                self.fail("a snapshot from another node cannot be read".to_owned());
+                let why =
+                    if label::if_newer(&bytes).is_some() { "needs a newer version of wrs" } else { "cannot be read" };
+                self.fail(format!("a snapshot from another node {why}"));
                 None
             }
         }

@@ -55,7 +55,7 @@ impl Cluster {
         self.log_version = self.log_version.max(needs);
         let reads = needs <= self.config.protocol;
         if !reads {
-            self.fail("the log contains a change that this version does not support".to_owned());
+            self.fail("the log contains a change that needs a newer version of wrs".to_owned());
         }
         reads
     }

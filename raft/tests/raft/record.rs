@@ -8,7 +8,7 @@ use wrs_raft::*;
 
 fn segment(number: u64) -> Segment {
     let (cluster, node, incarnation) = (ClusterId(7), NodeId(1), Incarnation(9));
-    Segment { cluster, node, incarnation, number, salt: 0x5A17 + number }
+    Segment { cluster, node, incarnation, number, salt: 0x5A17 + number, is_marked: false }
 }
 
 fn entry(term: Term, index: Index, payload: &'static [u8]) -> Entry {
@@ -167,6 +167,16 @@ fn a_checkpoint_outlives_the_torn_segment_before_it() {
     // Without a checkpoint, a record after a hole is an error.
     let (plain, _) = write(&segment(1), &[record(4, 2, vec![entry(2, 3, b"d")])], 0);
     assert!(recover(&[first.slice(..ends[1] + 5), plain], RecordId(0)).is_err());
+}
+
+#[test]
+fn a_marked_segment_has_version_3_and_continues_an_unmarked_one() {
+    let marked = Segment { is_marked: true, ..segment(1) };
+    let (first, _) = write(&segment(0), &three(), 0);
+    let (second, _) = write(&marked, &[record(4, 2, vec![])], 3);
+    assert_eq!((first[8], second[8]), (2, 3));
+    let found = recover(&[first, second], RecordId(0)).unwrap();
+    assert_eq!((found.segment, found.boot.record), (marked, RecordId(4)));
 }
 
 #[test]

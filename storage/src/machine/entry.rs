@@ -108,7 +108,8 @@ pub(crate) fn generation_entry(generation: u64) -> Bytes {
 
 impl Entry {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, StoreError> {
-        protocol::decode(bytes).ok_or_else(|| StoreError::Damaged("a log entry has an unknown format".into()))
+        // The log has verified the checksum.
+        protocol::decode(bytes).ok_or_else(|| StoreError::Newer("a log entry has an unknown format".into()))
     }
 }
 

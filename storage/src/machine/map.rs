@@ -6,6 +6,8 @@ use std::fmt;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum StoreError {
     Damaged(String),
+    /// A later release has written it. This is not damage, so the files must not be replaced.
+    Newer(String),
     OutOfSpace,
     Io(String),
 }
@@ -14,6 +16,7 @@ impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             StoreError::Damaged(reason) => write!(f, "the store is damaged: {reason}"),
+            StoreError::Newer(reason) => write!(f, "the store needs a newer version of wrs: {reason}"),
             StoreError::OutOfSpace => f.write_str("the disk is full"),
             StoreError::Io(reason) => write!(f, "the store cannot be accessed: {reason}"),
         }

@@ -126,7 +126,7 @@ pub(crate) use rows::is_intact;
 #[cfg(test)]
 pub(crate) use sessions::is_session_row;
 pub(crate) use state::{Backlog, Machine};
-pub(crate) use summary::FORMAT_7;
 #[cfg(test)]
 pub(crate) use summary::Totals;
+pub(crate) use summary::{FORMAT_7, check_format};
 pub(crate) use wall_clock::ClockReading;

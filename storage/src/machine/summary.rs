@@ -57,6 +57,19 @@ struct Stored {
     newer_format: Option<u32>,
 }
 
+/// Refuses the first row of a store with a later format, whose other fields and rows may look damaged. Any other row passes.
+pub(crate) fn check_format(key: &[u8], value: &[u8]) -> Result<()> {
+    if !Space::Summary.contains(key) {
+        return Ok(());
+    }
+    match rows::decode::<u32>(key, value)? {
+        (..=FORMAT_7, _) => Ok(()),
+        (format, _) => {
+            Err(StoreError::Newer(format!("it has format {format}, and this version reads up to {FORMAT_7}")))
+        }
+    }
+}
+
 impl Summary {
     /// An empty map holds the initial state.
     pub(super) fn read(map: &dyn Map) -> Result<Self> {
@@ -66,12 +79,11 @@ impl Summary {
     }
 
     pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Self> {
+        check_format(key, value)?;
         let (Stored { summary, newer_format }, _) = rows::decode(key, value)?;
         let format = newer_format.unwrap_or(summary.format);
         if !(FORMAT_WITHOUT_KEY..=FORMAT_7).contains(&format) {
-            return Err(StoreError::Damaged(format!(
-                "it has format {format}, and this version reads format {FORMAT_7}"
-            )));
+            return Err(rows::damaged(key, "names no format"));
         }
         Ok(Summary { format, ..summary })
     }

@@ -113,10 +113,7 @@ pub(super) fn unseal<T: DeserializeOwned>(format: u8, sealed: &[u8], name: &str)
     let checked = sealed.split_last_chunk().filter(|(body, crc)| crc32fast::hash(body).to_le_bytes() == **crc);
     match checked.and_then(|(body, _)| body.split_first()) {
         Some((found, body)) if *found == format => protocol::decode(body).ok_or_else(damaged),
-        // This is not damage, so the files must not be replaced.
-        Some((found, _)) => {
-            Err(StoreError::Io(format!("the files have format {found}, which needs a later version of wrs")))
-        }
+        Some((found, _)) => Err(StoreError::Newer(format!("{name} has format {found}"))),
         None => Err(damaged()),
     }
 }

@@ -432,6 +432,7 @@ impl Lifecycle {
         let checkpoint = match stored {
             Ok(checkpoint) => checkpoint,
             Err(StoreError::Damaged(_)) if recovery.discards_data() => None,
+            Err(error @ StoreError::Newer(_)) => return Err(error.to_string()),
             Err(error) => {
                 return Err(format!("this node's store is unreadable ({error}); restore a backup, or {DISCARD_HINT}"));
             }
@@ -456,7 +457,8 @@ impl Lifecycle {
             if is_repeated { (2 * self.reopen_delay).min(REOPEN_DELAY_MAX_MS) } else { REOPEN_DELAY_MIN_MS };
         let health = if matches!(error, StoreError::OutOfSpace) { Health::OutOfSpace } else { Health::Inaccessible };
         self.state = State::Suspended { until: cx.now + self.reopen_delay, health };
-        cx.warn(format!("this node's replica is closed until its files can be written: {error}"));
+        let until = if matches!(error, StoreError::Newer(_)) { "" } else { " until its files can be written" };
+        cx.warn(format!("this node's replica is closed{until}: {error}"));
         if health == Health::OutOfSpace {
             // If this fails too, the replica waits for somebody else to free space.
             let _ = files::free_space(cx.directory);

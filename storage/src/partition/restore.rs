@@ -63,6 +63,7 @@ impl Restore {
                 if !machine::is_intact(&key.0, &value.0) {
                     return Err(damaged());
                 }
+                machine::check_format(&key.0, &value.0)?;
                 machine::check_key(&key.0)
                     .map_err(|problem| StoreError::Damaged(format!("the backup has a row whose key {problem}")))?;
                 store.rows().insert(&key.0, &value.0)?;

@@ -77,12 +77,17 @@ impl SegmentId {
             }
             recovered => recovered,
         };
-        Ok(self.check(recovered, owner).ok())
+        match self.check(recovered, owner) {
+            Err(StoreError::Damaged(_)) => Ok(None),
+            boot => boot.map(Some),
+        }
     }
 
     fn check(self, recovered: Result<Recovered, RecoverError>, owner: &Checkpoint) -> Result<Boot, StoreError> {
-        let Recovered { boot, segment, .. } =
-            recovered.map_err(|error| StoreError::Damaged(format!("{}: {error}", self.name())))?;
+        let Recovered { boot, segment, .. } = recovered.map_err(|error| match error {
+            RecoverError::Version { .. } => StoreError::Newer(format!("{}: {error}", self.name())),
+            _ => StoreError::Damaged(format!("{}: {error}", self.name())),
+        })?;
         let found = (segment.cluster.0, segment.incarnation.0, segment.number, boot.snapshot.index);
         if found != (owner.founding.group, owner.incarnation, self.number, self.base) {
             return Err(StoreError::Damaged(format!("{} does not belong to this store", self.name())));

@@ -103,6 +103,7 @@ impl Wal {
             incarnation: Incarnation(owner.incarnation),
             number,
             salt: 0,
+            is_marked: false,
         };
         let writer = Writer::create(cx, header, first)?;
         Ok(Wal { writer, retained, appended: first.id, durable: first.id, needs_sync: false })

@@ -509,3 +509,47 @@ fn a_node_among_released_ones_is_backed_up_needs_released() {
         }
     });
 }
+
+/// A `PATCH` keeps a named channel from expiring, which the released version cannot store.
+#[test]
+#[ignore = "needs a released server: scripts/test-long"]
+fn the_released_version_says_that_newer_data_is_newer_needs_released() {
+    scenario(|runtime| {
+        let (scratch, released) = (Scratch::new(), Runtime { kind: Kind::Released, ..*runtime });
+        let [data, file, restored, refused] =
+            ["data", "wrs.backup", "restored", "refused"].map(|name| scratch.path().join(name));
+        let data_dir = format!("WRS_DATA_DIR={}", data.display());
+        let own = [
+            &data_dir,
+            "WRS_AUTH_RESOURCES=manage",
+            "WRS_NODE_SNAPSHOT_LENGTH=100",
+            r#"WRS_NAMESPACES={"room":{"pattern":"pub-sub","history":true}}"#,
+        ];
+        let server = ready(runtime.start(&[&SETTINGS[..2], &own].concat()));
+        let manage = |method, path: &str, body| {
+            let response = server.send(method, &format!("/channels/{path}?auth={API_TOKEN}"), &[], body);
+            assert!(response.status < 300, "{}", response.text());
+        };
+        manage("POST", "room:a/messages", "first use");
+        manage("PATCH", "room:a", r#"{"clientLimit":5}"#);
+        // Only the snapshot is left to show the change.
+        let has_snapshot = || names(&data).iter().any(|name| name.starts_with("snapshot-"));
+        for number in 0..150 {
+            manage("POST", &format!("room:{number}/messages"), "first use");
+        }
+        until("there is a snapshot", || has_snapshot().then_some(()));
+        back_up(runtime, &server, &file).unwrap();
+        drop(server);
+        restore(runtime, &file, &restored, &[]).unwrap();
+
+        let error = restore(&released, &file, &refused, &[]).unwrap_err();
+        assert!(error.contains("the backup needs wrs"), "{error}");
+        for directory in [data, restored] {
+            let (code, _, error) =
+                exit_of(released, &["--data-dir", text(&directory), "--port", "0", "--node-port", "0"]);
+            assert!(code != Some(0) && error.contains("run the version of wrs that wrote it"), "{error}");
+            let server = ready(start_on(runtime, &directory));
+            assert_eq!(server.get(&format!("/channels/room:a?auth={API_TOKEN}")).json()["data"]["clientLimit"], 5);
+        }
+    });
+}

@@ -12,7 +12,7 @@ use crate::auth::account::Account;
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::bus::control::{ControlRequests, Proposer};
-use crate::broker::bus::outcomes::{CreateError, DefineLimit, Unsupported, Warning};
+use crate::broker::bus::outcomes::{DefineLimit, Unsupported, Warning};
 use crate::broker::bus::relays::LeasedNamespaces;
 use crate::model::catalogue::{Catalogue, Command};
 use crate::model::channel::Channel;

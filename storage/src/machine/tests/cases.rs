@@ -541,7 +541,16 @@ fn a_flipped_bit_in_any_row_is_damage() {
             ))));
         }
     }
-    assert!(is_damaged(store.machine.apply(&mut store.map, &[9])));
+}
+
+#[test]
+fn the_entries_and_rows_of_a_later_format_are_not_damage() {
+    let mut store = Store::new();
+    assert!(matches!(store.machine.apply(&mut store.map, &[9]), Err(StoreError::Newer(_))));
+    // Only the number of the format is sure to stay in the first row.
+    let key = crate::machine::keys::Key::new(crate::machine::keys::Space::Summary);
+    crate::machine::rows::put(&mut store.map, &key, &u32::MAX, &[]).unwrap();
+    assert!(matches!(Machine::open(&store.map), Err(StoreError::Newer(_))));
 }
 
 #[test]

@@ -39,6 +39,7 @@ impl Wal {
             incarnation: Incarnation(incarnation),
             number: 1,
             salt: node,
+            is_marked: false,
         };
         let mut wal = Wal { segment, ..Wal::default() };
         wal.write_header(disk);
