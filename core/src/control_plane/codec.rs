@@ -12,19 +12,19 @@ use super::storage_codec;
 use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{Permissions, ScopedToken, ScopedTokenId};
 use crate::base::id::{ChannelId, NodeSession};
-use crate::base::versions::{CONVERSIONS_SINCE, COPYING_SINCE, FORMAT_7_SINCE};
+use crate::base::versions::COPYING_SINCE;
 use crate::model::catalogue::{Command, CreationLimits, Removal};
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
-use crate::model::storage::StorageCommand;
+use crate::model::storage::{StorageCommand, StorageState};
 use crate::record::channel_codec::{
     base_version, put_attributes, put_channel, put_conversion, put_storage_settings, put_whole, read_attributes,
     read_channel, read_conversion, read_id, read_storage_settings, read_whole,
 };
 use crate::record::fields::{Reader, put_blob, put_member, put_option};
 use crate::record::versions::{
-    APPS_SINCE, FEATURE_UPDATES_SINCE, FIRST_VERSION, SCOPED_TOKENS_SINCE, STORAGE_SINCE, TASKS_SINCE, UPDATES_SINCE,
-    WEBHOOKS_SINCE,
+    APPS_SINCE, CONVERSIONS_SINCE, FEATURE_UPDATES_SINCE, FIRST_VERSION, FORMAT_7_SINCE, SCOPED_TOKENS_SINCE,
+    STORAGE_SINCE, TASKS_SINCE, UPDATES_SINCE, WEBHOOKS_SINCE,
 };
 use crate::record::{hook_options, hooks};
 use crate::webhook::HookChange;
@@ -83,14 +83,14 @@ impl Logged {
         !matches!(self.command, Command::Node(_))
     }
 
-    /// Returns the protocol version required to read this entry.
+    /// Returns the protocol version required to read this entry. The [labels](super::label) of snapshots and backups follow from it.
     pub(super) fn since(&self) -> u8 {
         match &self.command {
             Command::Create { channel, .. } => channel.since(),
             Command::Update { channel, changes_features: true, .. } => channel.since().max(FEATURE_UPDATES_SINCE),
             Command::Update { channel, .. } => channel.since().max(UPDATES_SINCE),
             Command::Convert { channel, .. } => channel.since().max(COPYING_SINCE),
-            Command::Replace { .. } => CONVERSIONS_SINCE,
+            Command::Replace { channel, .. } => channel.since().max(CONVERSIONS_SINCE),
             Command::Delete { .. } | Command::Reset | Command::Node(_) => FIRST_VERSION,
             Command::Hook { change, .. } if change.sets_push_options() => TASKS_SINCE,
             Command::Hook { change, .. } if change.sets_options() => STORAGE_SINCE,
@@ -104,7 +104,14 @@ impl Logged {
             Command::Storage(StorageCommand::Version11Used) => 11,
             Command::Storage(StorageCommand::Version12Used) => 12,
             Command::Storage(StorageCommand::Format7Used) => FORMAT_7_SINCE,
-            Command::Storage(_) => STORAGE_SINCE,
+            Command::Storage(StorageCommand::Found(_) | StorageCommand::Purged(_)) => STORAGE_SINCE,
+            Command::Storage(StorageCommand::Replace(StorageState { founding: _, tombstones: _, has_format_7 })) => {
+                if *has_format_7 {
+                    FORMAT_7_SINCE
+                } else {
+                    STORAGE_SINCE
+                }
+            }
         }
     }
 }

@@ -7,7 +7,7 @@
 //! - A node is admitted only if it can read every entry that the log has ever contained.
 //!
 //! Both rules consider the applied state and the entries that this leader has appended since. For example, if a node of
-//! version 12 joins while a change that needs version 13 is being proposed, the leader appends whichever comes first and
+//! version 13 joins while a change that needs version 14 is being proposed, the leader appends whichever comes first and
 //! rejects the other.
 //!
 //! A node that was rolled back becomes live only after its older version is in the member table (`leader`).
@@ -55,7 +55,7 @@ impl Cluster {
         self.log_version = self.log_version.max(needs);
         let reads = needs <= self.config.protocol;
         if !reads {
-            self.fail("the log contains a change that this version does not support".to_owned());
+            self.fail("the log contains a change that needs a newer version of wrs".to_owned());
         }
         reads
     }
