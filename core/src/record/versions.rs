@@ -24,7 +24,7 @@ pub(crate) const SHARED_SINCE: u8 = 7;
 pub(crate) const FEATURE_UPDATES_SINCE: u8 = 8;
 /// A queue's `concurrency` and `rate`.
 pub(crate) const LEASE_LIMITS_SINCE: u8 = 10;
-/// The conversion of a channel to a durable one (`Command::Convert`).
+/// The replacement of a channel by an empty, durable one (`Command::Replace`).
 pub(crate) const CONVERSIONS_SINCE: u8 = 13;
 /// Escapes in names.
 pub(crate) const ESCAPES_SINCE: u8 = 13;
