@@ -8,12 +8,12 @@
 // tasks follow it there for as long as that batcher has any, so they stay in order.
 import { endOfIteration, now } from './clock.js';
 import { Delivery, relayError, retryPending, sendAttempt } from './delivery.js';
-import { JsonText, RelayError, warn } from './http.js';
+import { JsonText, RelayError } from './http.js';
 import { KEY_LENGTH_MAX, UNSETTLED_MAX } from './keys.js';
 
 /** @import { Http } from './http.js' */
 /** @import { Receipt } from './types.js' */
-/** @typedef {{ fields: string, size: number, hasKey: boolean, hasAt: boolean, group?: string | number, replace?: boolean }} Message `fields` is JSON without its braces. */
+/** @typedef {{ fields: string, size: number, hasKey: boolean, group?: string | number }} Message `fields` is JSON without its braces. */
 /** @typedef {{ deliveries: ChannelDelivery[], room: number, window: number, isFailing: boolean, done: Promise<void> }} Batch */
 /** @typedef {{ batches: ChannelDelivery[][], room: number, done: Promise<void> }} SharedRequest */
 
@@ -43,7 +43,7 @@ const totalSize = (/** @type {ChannelDelivery[]} */ deliveries) =>
 
 /**
  * Encodes a message once, for its size and for all its attempts.
- * @param {{ key?: string, group?: string | number, replace?: boolean, [field: string]: unknown }} message @returns {Message}
+ * @param {{ key?: string, group?: string | number, [field: string]: unknown }} message @returns {Message}
  */
 export function encodeMessage(message) {
   const fields = JSON.stringify(message).slice(1, -1);
@@ -51,9 +51,7 @@ export function encodeMessage(message) {
     fields,
     size: Buffer.byteLength(fields),
     hasKey: message.key !== undefined,
-    hasAt: message.at !== undefined,
     group: message.group,
-    replace: message.replace,
   };
 }
 
@@ -391,14 +389,8 @@ function heldBack(scope, { message, status, code, retryAfter }) {
   );
 }
 
-/** @param {string} channel @param {string} option @param {string} need */
-function ignoredOption(channel, option, need) {
-  const text = `The message was published, but ${channel} has ignored "${option}". That needs a work queue and ${need}.`;
-  return Object.assign(new RelayError(text, 501), { isUncertain: true });
-}
-
 /** @param {ChannelDelivery} delivery @param {any} result @param {string} [explanation] */
-function readResult({ channel, message: { group, replace, hasAt } }, result, explanation) {
+function readResult({ channel }, result, explanation) {
   const { status, code, retryAfter, cursor = null, clients = 0 } = result;
   if (status >= 300) {
     return new RelayError(
@@ -407,11 +399,6 @@ function readResult({ channel, message: { group, replace, hasAt } }, result, exp
       code,
       retryAfter,
     );
-  }
-  if (replace && result.group === undefined) return ignoredOption(channel, 'replace', 'a group');
-  if (hasAt && result.at === undefined) return ignoredOption(channel, 'at', 'wrs 0.11');
-  if ((group || group === 0) && result.group !== String(group)) {
-    warn(`${channel} has ignored the group. It is not a work queue.`);
   }
   return { cursor, clients };
 }

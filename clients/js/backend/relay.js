@@ -177,11 +177,7 @@ export class Relay {
     if (types.isDate(seconds)) throw new TypeError('Expected pause(queue, seconds), but got a Date.');
     if (seconds && typeof seconds === 'object') refuseGroup('pause', seconds);
     const length = typeof seconds === 'object' ? undefined : duration(seconds);
-    const { data } = await this.#http.request('POST', channelPath(queue, 'pause'), length && { for: length });
-    if (length && data?.for === undefined) {
-      const text = `${queue} is paused until you resume it, because the server has ignored the duration. That needs wrs 0.11.`;
-      throw Object.assign(new RelayError(text, 501), { isUncertain: true });
-    }
+    await this.#http.request('POST', channelPath(queue, 'pause'), length && { for: length });
   }
 
   /** @param {string} queue */
@@ -252,7 +248,7 @@ export class Relay {
   /** @param {string} channel */
   async deleteChannel(channel) {
     try {
-      await this.#http.request('DELETE', `${channelPath(channel)}?everywhere=true`);
+      await this.#http.request('DELETE', channelPath(channel));
       return true;
     } catch (error) {
       if (!(error instanceof RelayError && error.status === 404)) throw error;

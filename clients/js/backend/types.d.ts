@@ -133,7 +133,7 @@ export interface PublishOptions {
   key?: string;
   /** How long a task waits before it is ready, up to 366 days. */
   delay?: number;
-  /** Instead of `delay`: when the task is ready. If the server publishes the message and ignores `at`, the call rejects with the status 501. */
+  /** Instead of `delay`: when the task is ready. */
   at?: DueTime;
   /**
    * Tasks of one group run in order, unless the queue has `ordered = false`. While a group has reached the queue's `groupSize`, its
@@ -143,7 +143,6 @@ export interface PublishOptions {
   /**
    * Replaces the last task of `group`, if that was also added with `replace`, has the same `name` and `user`, and has never been leased.
    * With `at`, it also replaces a task that waits after a release or a failure, and the new time wins. With `delay`, the earlier time does.
-   * If the channel publishes the message and ignores `replace`, the call rejects with the status 501.
    */
   replace?: boolean;
   /** With `tracestate`, a W3C trace context for the worker of a task. It replaces the one that `instrument` adds. */
@@ -235,7 +234,7 @@ export class Relay {
   work(queue: string, handler: (task: Task) => unknown, options?: WorkOptions): Promise<void>;
   /**
    * Starts no further leases on this queue, for any worker, until `resume` or for `seconds`. Running tasks and publishes continue. It never
-   * shortens another pause. If the server pauses the queue and ignores `seconds`, the call rejects with the status 501.
+   * shortens another pause.
    */
   pause(queue: string, seconds?: number | null): Promise<void>;
   /** Ends a pause. Both calls are safe to repeat. */

@@ -42,8 +42,8 @@ async function openQueue(t, server, count, intercept = () => false) {
 }
 
 /** Declares a test for each client that can publish with `replace`. */
-function onPublishers(title, server, check) {
-  for (const client of ['backend', 'websocket', 'http']) {
+function onPublishers(title, server, check, clients = ['backend', 'websocket', 'http']) {
+  for (const client of clients) {
     test(`${title} (${client})`, async (t) => {
       const queue = await openQueue(t, server(), 0);
       if (client === 'backend') return check(queue, (data, options) => queue.relay.publish(queue.name, data, options));
@@ -269,6 +269,7 @@ describe('jobs', { timeout: 2 * PATIENCE_MS }, () => {
       gate.intercept = dropping('at');
       await assert.rejects(publish('a', { at: inDays(1) }), { status: 501, isUncertain: true, message: /"at"/ });
     },
+    ['websocket', 'http'],
   );
 
   onPublishers(
@@ -344,16 +345,14 @@ describe('jobs', { timeout: 2 * PATIENCE_MS }, () => {
     assert.deepEqual(await get().then(({ ready, blocked, leased }) => [ready, blocked, leased]), [1, 0, 1]);
   });
 
-  test('a pause can have a duration, which the server must confirm', async (t) => {
-    const { name, gate, relay, get } = await openQueue(t, server, 0);
+  test('a pause can have a duration', async (t) => {
+    const { name, relay, get } = await openQueue(t, server, 0);
     await relay.pause(name, 600);
     assertNear((await get()).pausedUntil, Date.now() + 600_000);
     await relay.resume(name);
     for (const seconds of [inDays(1), '30s', NaN]) await assert.rejects(relay.pause(name, seconds), TypeError);
     await assert.rejects(relay.pause(name, 0), { status: 400 });
     assert.equal((await get()).paused, false);
-    gate.intercept = dropping('for');
-    await assert.rejects(relay.pause(name, 600), { status: 501, isUncertain: true, message: /until you resume/ });
   });
 
   /** Runs a task whose handler throws `errors`, one in each run. Returns the task, whether its queue is paused, and the log. */
@@ -398,36 +397,31 @@ describe('jobs', { timeout: 2 * PATIENCE_MS }, () => {
 
   const refusing = (status, isRefused) => (request, body) =>
     isRefused(body) && request.respond(status, { message: 'No.' });
-  for (const [title, intercept, days, logged] of [
-    ['a missing right', refusing(403, ({ pause }) => pause), 40, /not paused: No\.$/],
-    ['an upgrade', refusing(503, ({ pause, at }) => pause || at), 40, /refused "at".*not paused/s],
-    ['a lower limit', refusing(400, ({ at, delay }) => at || parseInt(delay) > 30 * 86400_000), 30, /only 30 days/],
-    ['an ignored pause', dropping('pause'), 40, /not paused\. That needs/],
-  ]) {
-    test(`after ${title}, a released task still waits`, async (t) => {
-      const { due, attempts, paused, log } = await throwing(
-        t,
-        [new Release({ at: inDays(40), pause: true })],
-        intercept,
-      );
-      assertNear(due, inDays(days));
-      assert.deepEqual([attempts, paused], [0, false]);
-      assert.match(log, logged);
-    });
-  }
+  test('after a missing right, a released task still waits', async (t) => {
+    const { due, attempts, paused, log } = await throwing(
+      t,
+      [new Release({ at: inDays(40), pause: true })],
+      refusing(403, ({ pause }) => pause),
+    );
+    assertNear(due, inDays(40));
+    assert.deepEqual([attempts, paused], [0, false]);
+    assert.match(log, /not paused: No\.$/);
+  });
+
+  test('a channel that is no queue refuses the options of a task', async () => {
+    const room = unique('room');
+    await server.relay.publish(room, 'plain');
+    for (const options of [{ at: inDays(1) }, { delay: 5 }, { group: 'a' }, { group: 'a', replace: true }]) {
+      await assert.rejects(server.relay.publish(room, 'task', options), { message: /queue/, isUncertain: false });
+    }
+    assert.equal((await server.relay.history(room)).length, 1);
+  });
 
   test('a release keeps its pause through an outage', async (t) => {
     let failures = 2;
     const outage = refusing(503, ({ route }) => route === 'release' && failures-- > 0);
     const { paused, log } = await throwing(t, [new Release({ delay: 600, pause: true })], outage);
     assert.deepEqual([paused, log], [true, '']);
-  });
-
-  test('after a server has ignored a time, the worker sends delays', async (t) => {
-    const at = inDays(1);
-    const { due, log } = await throwing(t, [new Release({ at }), new Release({ at })], dropping('at'));
-    assertNear(due, at);
-    assert.match(log, /may run early/);
   });
 
   test('a time beyond the limit is clamped, like a delay', async (t) => {

@@ -1,4 +1,4 @@
-"""`at`, pauses that end, full groups and schedules, also with servers that refuse or ignore them."""
+"""`at`, pauses that end, full groups and schedules, also with servers that refuse them."""
 
 import asyncio
 import json
@@ -151,18 +151,20 @@ def test_a_schedule_is_created_replaced_and_deleted(wrs: Server, kind: Kind) -> 
 
 
 @both_clients
-def test_a_server_that_ignores_an_option_causes_an_error(wrs: Server, kind: Kind) -> None:
+def test_a_404_of_a_proxy_does_not_say_that_a_schedule_is_gone(wrs: Server, kind: Kind) -> None:
     with respx.mock:
-        respx.post(path="/messages").respond(json=SUCCESS | {"data": [{"status": 200, "cursor": "a-1"}]})
-        respx.post(path="/channels/jobs:a/pause").respond(json=SUCCESS)
         respx.delete().respond(404)
-        with pytest.raises(RelayError, match="ignored `at`") as publish:
-            call(kind, wrs, "publish", "jobs:a", "data", at=after(60))
-        with pytest.raises(RelayError, match="paused until you resume it") as pause:
-            call(kind, wrs, "pause", "jobs:a", 60)
         with pytest.raises(RelayError):
             call(kind, wrs, "unschedule", "digest")
-    assert {(each.value.status, each.value.is_uncertain) for each in (publish, pause)} == {(501, True)}
+
+
+def test_a_channel_that_is_no_queue_refuses_the_options_of_a_task(wrs: Server) -> None:
+    room = unique("room")
+    wrs.relay.publish(room, "plain")
+    for options in [{"at": after(60)}, {"delay": 5}, {"group": "a"}, {"group": "a", "replace": True}]:
+        with pytest.raises(RelayError, match="queue"):
+            wrs.relay.publish(room, "task", **options)
+    assert len(wrs.relay.history(room)) == 1
 
 
 @both_clients
@@ -234,43 +236,11 @@ def route() -> Iterator[respx.Route]:
         yield respx.post()
 
 
-def release(wrs: Server, route: respx.Route, times: int = 1) -> list[set[str]]:
-    """Reports a release with both options, and returns the fields of each request."""
-    requests = Requests(wrs.relay._http, "jobs:a", "worker")
-    for _ in range(times):
-        requests.settle("lease", "a-1", Outcome("release", at=after(600).isoformat(), pause=True), time.monotonic())
-    bodies = [json.loads(each.request.content) for each in route.calls]
-    assert all(580_000 < int(body["delay"].removesuffix("ms")) <= 600_000 for body in bodies if "delay" in body)
-    return [set(body) for body in bodies]
-
-
-def test_a_cluster_that_is_not_upgraded_gets_a_delay(
-    wrs: Server, route: respx.Route, caplog: pytest.LogCaptureFixture
-) -> None:
-    route.side_effect = [refusal(503, "unavailable"), refusal(503, "unavailable"), httpx.Response(200, json=SUCCESS)]
-    assert release(wrs, route) == [{"at", "pause"}, {"at"}, {"delay"}]
-    assert ("is not paused" in caplog.text, "instead of `at`" in caplog.text) == (True, True)
-
-
-def test_a_server_with_the_old_limit_gets_its_longest_delay(
-    wrs: Server, route: respx.Route, caplog: pytest.LogCaptureFixture
-) -> None:
-    route.side_effect = [refusal(400, "malformed"), httpx.Response(200, json=SUCCESS)]
-    outcome = Outcome("release", delay=f"{40 * DAY}000ms")
-    Requests(wrs.relay._http, "jobs:a", "worker").settle("lease", "a-1", outcome, time.monotonic())
-    assert json.loads(route.calls.last.request.content) == {"delay": f"{30 * DAY}000ms"}
-    assert "for only 30 days" in caplog.text
-
-
-@pytest.mark.parametrize("failure", [refusal(503, "storage-unavailable"), httpx.Response(503)])
+@pytest.mark.parametrize(
+    "failure", [refusal(503, "unavailable"), refusal(503, "storage-unavailable"), httpx.Response(503)]
+)
 def test_an_outage_does_not_drop_the_options(wrs: Server, route: respx.Route, failure: httpx.Response) -> None:
-    route.side_effect = [failure, httpx.Response(200, json=SUCCESS | {"data": {"at": 1, "pause": True}})]
-    assert release(wrs, route) == [{"at", "pause"}] * 2
-
-
-def test_a_server_that_has_ignored_at_gets_delays(
-    wrs: Server, route: respx.Route, caplog: pytest.LogCaptureFixture
-) -> None:
-    route.respond(json=SUCCESS)
-    assert release(wrs, route, times=2) == [{"at", "pause"}, {"delay", "pause"}]
-    assert (caplog.text.count("may run early"), caplog.text.count("is not paused")) == (1, 2)
+    route.side_effect = [failure, httpx.Response(200, json=SUCCESS)]
+    outcome = Outcome("release", at=after(600).isoformat(), pause=True)
+    Requests(wrs.relay._http, "jobs:a", "worker").settle("lease", "a-1", outcome, time.monotonic())
+    assert [set(json.loads(each.request.content)) for each in route.calls] == [{"at", "pause"}] * 2

@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 from ._errors import RelayError
 from ._events import History, Occupancy, TaskInfo, parse_event
 from ._follow import load_occupancy
-from ._http import Http, channel_path, confirms, duration, present, schedule_path
+from ._http import Http, channel_path, duration, present, schedule_path
 from ._publish import Receipt, encode, publish_many, publish_one
 from ._responses import ForeignResponse
 from ._segments import check_path, check_segment
@@ -81,10 +81,10 @@ class Client:
         returns a list of receipts, or raises a `RelayError` whose `failed` has the channels that remain.
 
         A task waits for `delay` seconds, or until `at`, for up to 366 days. `at` is a `datetime` with a time zone, or an RFC 3339 time with
-        an offset. If the server accepts the message and ignores `at`, the error has the status 501.
+        an offset.
 
         With `replace`, the task takes the place of the last one of its `group`, if that was also added with `replace`, has the same `name`
-        and `user`, and has never been leased. If the channel publishes the message and ignores `replace`, the error has the status 501.
+        and `user`, and has never been leased.
         With `at`, it also replaces a task that waits after a release or a failure, and the new time wins. With `delay`, the earlier time does.
 
         `traceparent` and `tracestate` reach the worker of a task. They replace the trace context that `instrument` adds.
@@ -197,13 +197,10 @@ class Client:
     async def pause(self, queue: str, seconds: float | None = None) -> None:
         """Starts no further task of a queue until `resume`, or for `seconds`. Running tasks continue, and tasks can still be added.
 
-        This never shortens another pause. If the server pauses the queue and ignores `seconds`, the error has the status 501.
+        This never shortens another pause.
         """
         body = None if seconds is None else {"for": duration(seconds)}
-        response = await self._http.request("POST", channel_path(queue, "pause"), body)
-        if body and not confirms(response, "for"):
-            text = f"{queue} is paused until you resume it, because the server has ignored the duration. That needs wrs 0.11."
-            raise RelayError(text, 501, is_uncertain=True)
+        await self._http.request("POST", channel_path(queue, "pause"), body)
 
     async def resume(self, queue: str) -> None:
         """Ends the pause of a queue, if it has one."""
@@ -229,7 +226,7 @@ class Client:
     async def delete_channel(self, channel: str) -> bool:
         """Deletes a channel with its history, on all relays if it is shared. Returns false if it was already gone."""
         try:
-            await self._http.request("DELETE", f"{channel_path(channel)}?everywhere=true")
+            await self._http.request("DELETE", channel_path(channel))
         except RelayError as error:
             # The 404 of wrs does not always have a code, and that of a mock may have nothing else.
             if error.status != 404 or (isinstance(error, ForeignResponse) and error.code != "no-channel"):

@@ -66,11 +66,6 @@ def present(fields: dict[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in fields.items() if value is not None}
 
 
-def confirms(response: dict[str, Any], option: str) -> bool:
-    """Whether the server has applied an option. Before 0.11, it ignores `at`, `for` and `pause`, and reports success."""
-    return option in (response.get("data") or ())
-
-
 def to_json(value: Any) -> str:
     """Compact JSON that can be encoded as UTF-8, even if a string has half of a surrogate pair."""
     return _encoder.encode(value).encode(errors="backslashreplace").decode()

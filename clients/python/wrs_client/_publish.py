@@ -9,7 +9,7 @@ from typing import Any
 from ._delivery import Delivery, retry_pending, send_attempt
 from ._due import due_time
 from ._errors import RelayError
-from ._http import Http, duration, log, present, to_json
+from ._http import Http, duration, present, to_json
 
 CHANNELS_PER_REQUEST = 1000
 
@@ -136,17 +136,6 @@ async def _send(http: Http, channels: dict[str, Delivery], message: dict[str, An
             is_first = result is next(each for each in response["data"] if each["status"] >= 300)
             text = response["message"] if is_first else f"{channel} has refused the message with {result['status']}."
             results.append(RelayError(text, result["status"], result.get("code"), result.get("retryAfter", 0)))
-            continue
-        if "at" in message and "at" not in result:
-            text = f"{channel} has accepted the message, but has ignored `at`. That needs a work queue and wrs 0.11."
-            results.append(RelayError(text, 501, is_uncertain=True))
-            continue
-        has_ignored_group = "group" in message and result.get("group") != message["group"]
-        if "replace" in message and has_ignored_group:
-            text = f"{channel} has accepted the message, but has ignored `replace`. It is not a work queue."
-            results.append(RelayError(text, 501, is_uncertain=True))
-            continue
-        if has_ignored_group:
-            log.warning("%s has ignored the group. It is not a work queue.", channel)
-        results.append(Receipt(result.get("cursor"), result.get("clients", 0)))
+        else:
+            results.append(Receipt(result.get("cursor"), result.get("clients", 0)))
     return results

@@ -4,20 +4,16 @@ import functools
 import time
 from typing import Any, NamedTuple
 
-from .._due import seconds_until
 from .._endpoint import Endpoint
 from .._errors import RelayError
-from .._http import Encoded, Http, channel_path, confirms, duration, log, present, to_json
+from .._http import Encoded, Http, channel_path, duration, log, present, to_json
 from .._io_blocking import run
-from .._retry_delay import retry_delay
 from .outcome import ACK_WITHOUT_RESULT, Outcome
 
 # A request for tasks is not abandoned, because a lost response costs an attempt. So this is how long an idle worker takes to stop.
 WAIT = "2s"
 # The worker can do without the queue's setting, so it does not wait for it as long as for other responses.
 SETTING_SECONDS = 5
-# The longest delay before wrs 0.11.
-OLD_DELAY_DAYS_MAX = 30
 # A queue without `keep` would repeat this in every response. The fetcher warns once if results are not stored.
 EXPECTED_WARNINGS = ("A result was not stored, because the queue",)
 
@@ -44,34 +40,12 @@ def _with_acks(body: dict[str, Any], acks: dict[str, Outcome]) -> dict[str, Any]
     return _with_encoded_field(body, "results", b"{%s}" % results) if results else body
 
 
-def _with_delay(outcome: Outcome) -> Outcome:
-    """Replaces `at` with a delay by this machine's clock."""
-    return outcome._replace(at=None, delay=duration(retry_delay(seconds_until(outcome.at)))) if outcome.at else outcome
-
-
-def _fallback(outcome: Outcome, status: int) -> tuple[Outcome, str] | None:
-    """The next report to try after a refusal, and its consequence for the log."""
-    if outcome.pause:
-        return outcome._replace(pause=False), "its queue is not paused"
-    if outcome.at:
-        return _with_delay(outcome), "with a delay instead of `at`"
-    if status == 400 and outcome.delay and int(outcome.delay.removesuffix("ms")) > OLD_DELAY_DAYS_MAX * 86400 * 1000:
-        return outcome._replace(delay=duration(OLD_DELAY_DAYS_MAX * 86400)), f"for only {OLD_DELAY_DAYS_MAX} days"
-    return None
-
-
-def _may_concern_option(error: RelayError) -> bool:
-    """Whether a report can succeed with fewer options. A cluster responds with 503 until all its nodes know them."""
-    return error.status in (400, 403, 503) and not error.is_uncertain and error.code != "storage-unavailable"
-
-
 class Requests:
     def __init__(self, http: Http, queue: str, worker: str) -> None:
         self._http = http.ignoring(EXPECTED_WARNINGS)
         self._send = functools.partial(self._http.send, in_loop=True)
         self._queue = queue
         self._worker = worker
-        self._has_ignored_at = False
 
     @property
     def endpoint(self) -> Endpoint:
@@ -114,43 +88,27 @@ class Requests:
     def settle(self, lease: str, cursor: str | None, outcome: Outcome, retry_since: float) -> None:
         """Sends an ack, a nack or a release on the lease's own route, and logs a failure."""
         try:
-            run(self._http.retry(lambda: self._report(lease, cursor, outcome), since=retry_since))
+            run(self._http.retry(lambda: self._report(lease, outcome), since=retry_since))
         except RelayError as error:
             if outcome.result:
                 # Any error counts, because a proxy can refuse a body with any status, or by closing the connection.
                 log.warning("The result of task %s is omitted, because its ack has failed: %s", cursor, error)
                 self.settle(lease, cursor, ACK_WITHOUT_RESULT, retry_since)
+            elif outcome.pause and error.status == 403:
+                self.settle(lease, cursor, outcome._replace(pause=False), retry_since)
+                log.error("Task %s is given back, but its queue is not paused: %s", cursor, error)
             elif outcome.stack and error.status == 413:
                 log.warning("The stack of task %s is too large for the server, and is left out.", cursor)
                 self.settle(lease, cursor, outcome._replace(stack=None), retry_since)
             else:
                 log.warning("Cannot %s task %s: %s", outcome.kind, cursor, error)
 
-    async def _report(self, lease: str, cursor: str | None, outcome: Outcome) -> None:
-        """Makes one attempt. A refused option is dropped at once, because the lease is no longer extended, and its expiry would use an attempt."""
-        if self._has_ignored_at:
-            outcome = _with_delay(outcome)
+    async def _report(self, lease: str, outcome: Outcome) -> None:
         flags = {"dead": outcome.dead, "pause": outcome.pause, "resultOmitted": outcome.is_result_omitted}
         fields = present({"error": outcome.error, "stack": outcome.stack, "delay": outcome.delay, "at": outcome.at})
         fields |= {name: True for name, is_set in flags.items() if is_set}
         body = _with_encoded_field(fields, "result", outcome.result) if outcome.result else fields
-        try:
-            response = await self._send("POST", self._path(lease, outcome.kind), body)
-        except RelayError as error:
-            if not (_may_concern_option(error) and (fallback := _fallback(outcome, error.status))):
-                raise
-            simpler, consequence = fallback
-            await self._report(lease, cursor, simpler)
-            log.error("Task %s is given back, but %s: %s", cursor, consequence, error)
-            return
-        if outcome.pause and not confirms(response, "pause"):
-            log.error("Task %s is given back, but its queue is not paused. That needs wrs 0.11.", cursor)
-        if outcome.at and not outcome.dead and not confirms(response, "at"):
-            # The lease has ended, so it is too late for this report. The next one must not make the task run early again.
-            self._has_ignored_at = True
-            log.error(
-                "Task %s may run early, because `at` needs wrs 0.11. This worker now sends delays instead.", cursor
-            )
+        await self._send("POST", self._path(lease, outcome.kind), body)
 
     def _path(self, lease: str, action: str) -> str:
         return channel_path(self._queue, "leases", lease, action)

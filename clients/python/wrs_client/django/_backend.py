@@ -188,7 +188,7 @@ def _check_runnable(task: AnyTask) -> None:
 
 
 def _delay(task: AnyTask) -> float | None:
-    """A delay is on the wall clock too. Unlike `at`, it also works during a rolling upgrade from 0.10."""
+    """The seconds until `run_after`, or `None` if the task is due."""
     if task.run_after is None:
         return None
     seconds = math.ceil((task.run_after.timestamp() - time.time()) * 1000) / 1000
