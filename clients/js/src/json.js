@@ -12,7 +12,8 @@ function refuseLoss(key, value) {
   if (/Array$|^(Number|String|Boolean)$/.test(kind)) return value;
   const isEmpty = !Object.keys(value).length;
   const isOpaque = value[Symbol.iterator] ? isEmpty || kind !== 'Object' : isEmpty && kind !== 'Object';
-  if (isOpaque || kind === 'Error' || value.then?.call || value[Symbol.asyncIterator]) throw refusal(kind, key);
+  const isPromise = typeof value.then === 'function';
+  if (isOpaque || kind === 'Error' || isPromise || value[Symbol.asyncIterator]) throw refusal(kind, key);
   return value;
 }
 
