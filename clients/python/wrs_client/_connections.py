@@ -2,8 +2,10 @@
 
 import collections
 import functools
+import importlib
 import ipaddress
 import ssl
+import sys
 import time
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
@@ -13,6 +15,14 @@ import httpx
 
 # A load balancer may forget an idle connection without closing it.
 IDLE_SECONDS_MAX = 5
+
+# httpcore changes the names that it has imported through `locals()`, which fails if they are lazy.
+if sys.get_lazy_imports() == "all":
+    sys.set_lazy_imports("normal")
+    try:
+        importlib.import_module("httpcore")
+    finally:
+        sys.set_lazy_imports("all")
 
 
 class Connections:

@@ -7,9 +7,9 @@ This only observes: the caller's session belongs to the caller.
 import contextlib
 import contextvars
 import functools
-import sys
 import threading
 from collections.abc import Iterator
+from importlib import import_module
 from typing import Any
 
 # The caller's session, and the attributes of its rows that the current task has changed, each with the row's `InstanceState`.
@@ -55,14 +55,14 @@ def guard(db: Any) -> Iterator[None]:
 
 @functools.cache
 def _listen_to_flushes() -> None:
-    sys.modules["sqlalchemy.event"].listen(sys.modules["sqlalchemy.orm"].Session, "after_flush", _on_flush)
+    import_module("sqlalchemy.event").listen(import_module("sqlalchemy.orm").Session, "after_flush", _on_flush)
 
 
 @functools.cache
 def _listen_to_changes(mapper: Any) -> None:
     for name, attribute in mapper.class_manager.items():
         for event in ("set", "append", "remove", "modified"):
-            sys.modules["sqlalchemy.event"].listen(attribute, event, functools.partial(_on_change, name), raw=True)
+            import_module("sqlalchemy.event").listen(attribute, event, functools.partial(_on_change, name), raw=True)
 
 
 def _on_change(name: str, row: Any, *_: object) -> None:
@@ -75,7 +75,7 @@ def _on_flush(flushing: Any, _: object) -> None:
     """Forgets the changes that another session has taken over, as with `merge`."""
     session, changes = _changes.get((None, set()))
     if changes and flushing is not session:
-        copies = {copy.key: copy for copy in map(sys.modules["sqlalchemy"].inspect, flushing.dirty)}
+        copies = {copy.key: copy for copy in map(import_module("sqlalchemy").inspect, flushing.dirty)}
         changes -= {
             (row, name) for row, name in changes if row.key in copies and name not in copies[row.key].unmodified
         }

@@ -1,6 +1,10 @@
-"""Gives a task what Django, Flask and Sentry give a web request. This imports none of them, and does nothing unless the application has."""
+"""Gives a task what Django, Flask and Sentry give a web request. This does nothing unless the application has imported them.
+
+With lazy imports, a framework's module in `sys.modules` does not imply that its other modules or its dependencies are there.
+"""
 
 import contextlib
+import importlib
 import sys
 from collections.abc import Iterator
 from types import ModuleType, TracebackType
@@ -80,7 +84,7 @@ def _uses_django() -> bool:
     # Another thread may still be importing the module.
     return (
         hasattr(sys.modules.get("django.db"), "close_old_connections")
-        and sys.modules["django.conf"].settings.configured
+        and importlib.import_module("django.conf").settings.configured
     )
 
 
@@ -121,6 +125,6 @@ def sharing_orm_thread() -> Iterator[None]:
 
 async def close_stale_connections_in_orm_thread() -> None:
     if _uses_django():
-        await sys.modules["asgiref.sync"].sync_to_async(
+        await importlib.import_module("asgiref.sync").sync_to_async(
             lambda: close_stale_connections(is_shared=len(_async_handlers) > 1)
         )()
