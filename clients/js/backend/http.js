@@ -14,6 +14,7 @@ import {
   unexpectedBody,
 } from './responses.js';
 import { UploadRate, mayCauseTimeout } from './upload-rate.js';
+import { isList, optional, toText, toUrl } from './values.js';
 
 export { RelayError };
 
@@ -36,14 +37,8 @@ export const encodeSegment = (/** @type {unknown} */ text) =>
 export const channelPath = (/** @type {string[]} */ ...segments) =>
   `/channels/${segments.map(encodeSegment).join('/')}`;
 
-/** @param {number | null} [seconds] */
-export function duration(seconds) {
-  if (seconds === undefined || seconds === null) return undefined;
-  if (!Number.isFinite(Number(seconds))) {
-    throw new TypeError(`Expected a number of seconds, but got ${JSON.stringify(String(seconds))}.`);
-  }
-  return `${Math.round(seconds * 1000)}ms`;
-}
+/** Formats seconds for a request. @param {number} [seconds] */
+export const duration = (seconds) => (seconds === undefined ? undefined : `${Math.round(seconds * 1000)}ms`);
 
 /** A request body that is already encoded. */
 export class JsonText {
@@ -114,16 +109,16 @@ export class Http {
   /** When a foreign response may be logged again, by node and status. @type {Map<string, number>} */
   #quietUntil = new Map();
 
-  /** @param {string | string[]} url @param {string | undefined} token @param {number} retryFor @param {Fetch} [fetch] */
+  /** @param {unknown} url @param {string | undefined} token @param {number} retryFor @param {Fetch} [fetch] */
   constructor(url, token, retryFor, fetch) {
-    const urls = [url].flat().map((each) => String(each).replace(/\/+$/, ''));
+    token = optional(toText)('token', token);
+    const urls = (isList(url) ? [...url] : [url]).map((each) => toUrl('url', each).replace(/\/+$/, ''));
     if (!urls.length || !urls.every((each) => /^https?:\/\//.test(each) && URL.canParse(each))) {
       throw new TypeError('Expected one or more URLs that start with http:// or https://.');
     }
     if (token && /[^\t -~]/.test(token.trim())) {
       throw new TypeError('The token can have only printable ASCII characters.');
     }
-    if (fetch !== undefined && typeof fetch !== 'function') throw new TypeError('fetch must be a function.');
     this.#endpoints = urls.map((each) => new Endpoint(each, fetch));
     if (token) this.#headers.authorization = `Bearer ${token.trim()}`;
     this.#retryFor = retryFor;

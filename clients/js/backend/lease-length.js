@@ -1,6 +1,6 @@
 // The length of a worker's leases: the program's own, or else the queue's `lease`.
 import { relayError } from './delivery.js';
-import { channelPath, duration, warn } from './http.js';
+import { channelPath, warn } from './http.js';
 
 /** @import { Http } from './http.js' */
 
@@ -13,8 +13,6 @@ export class LeaseLength {
 
   /** @param {Http} http @param {string} queue @param {number} [seconds] */
   constructor(http, queue, seconds) {
-    // Throws unless it is a number.
-    duration(seconds);
     this.#http = http;
     this.#queue = queue;
     this.#seconds = seconds;

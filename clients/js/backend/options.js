@@ -1,23 +1,76 @@
-// Warns of the options that a method does not have. An error would break programs that pass them and work.
+// The options of each call, with the kind of their values.
 import { warn } from './http.js';
+import { toRetryDelay } from './retry-delay.js';
+import {
+  isPlainObject,
+  optional,
+  refusal,
+  toCount,
+  toFields,
+  toFiniteSeconds,
+  toFlag,
+  toFunction,
+  toId,
+  toList,
+  toSeconds,
+  toSignal,
+  toTask,
+  toText,
+  toTime,
+} from './values.js';
 
-const KNOWN = {
-  'new Relay': ['retryFor', 'fetch'],
-  'new Nack': ['delay', 'at', 'dead'],
-  'new Release': ['delay', 'at', 'pause'],
-  publish: ['name', 'user', 'key', 'delay', 'at', 'group', 'replace', 'traceparent', 'tracestate'],
-  stream: ['task', 'interval', 'lastAttempt'],
-  closeStream: ['error'],
-  history: ['since'],
-  follow: ['since', 'stop'],
-  followFeed: ['since', 'stop'],
-  recheck: ['user', 'channel'],
-  work: ['concurrency', 'lease', 'timeLimit', 'stopTimeout', 'results', 'stop'],
-  result: ['timeout'],
-  pause: [],
-  resume: [],
-  signToken: ['ttl', 'receive', 'send', 'info', 'claims'],
+// These take `null` for a missing value. An option with a default does not, because `ttl: null` could also mean "never".
+const text = optional(toText);
+const id = optional(toId);
+const flag = optional(toFlag);
+const time = optional(toTime);
+const seconds = optional(toSeconds);
+const finiteSeconds = optional(toFiniteSeconds);
+const signal = optional(toSignal);
+const retryDelay = optional(toRetryDelay);
+const json = (/** @type {string} */ _, /** @type {unknown} */ value) => value;
+
+const OPTIONS = {
+  'new Relay': { retryFor: toSeconds, fetch: optional(toFunction) },
+  'new Nack': { delay: retryDelay, at: time, dead: flag },
+  'new Release': { delay: retryDelay, at: time, pause: flag },
+  publish: {
+    name: text,
+    user: id,
+    key: id,
+    delay: finiteSeconds,
+    at: time,
+    group: id,
+    replace: flag,
+    traceparent: text,
+    tracestate: text,
+  },
+  stream: { task: optional(toTask), interval: seconds, lastAttempt: flag },
+  closeStream: { error: json },
+  history: { since: toId },
+  follow: { since: toId, stop: signal },
+  createFeed: { events: toList },
+  followFeed: { since: toId, stop: signal },
+  recheck: { user: id, channel: text },
+  work: {
+    concurrency: toCount,
+    lease: finiteSeconds,
+    timeLimit: seconds,
+    stopTimeout: seconds,
+    results: flag,
+    stop: signal,
+  },
+  result: { timeout: seconds },
+  resume: {},
+  schedule: { timezone: text, data: json },
+  // A token without a list gets all that the rules allow, so `null` must not drop one.
+  signToken: { ttl: toFiniteSeconds, receive: toList, send: toList, info: json, claims: optional(toFields) },
 };
+// The server judges the other options of these calls.
+const OPEN_ENDED = ['createFeed', 'schedule'];
+
+/** @typedef {keyof typeof OPTIONS} Call */
+/** @template {Call} C @typedef {{ [Name in keyof (typeof OPTIONS)[C]]?: (typeof OPTIONS)[C][Name] extends (...parameters: any[]) => infer T ? T : never }} Options */
 
 /** Where wrs has what these options do in other libraries. */
 const ADVICE = new Map(
@@ -28,7 +81,7 @@ const ADVICE = new Map(
     limiter: 'Set "queue.rate" in the settings of the queue.',
     rate: 'Set "queue.rate" in the settings of the queue.',
     removeOnComplete: 'Set "queue.keep" in the settings of the queue.',
-    repeat: 'Call schedule(name, { queue, cron }).',
+    repeat: 'Call schedule(name, queue, cron).',
     for: 'To pause for a while, call pause(queue, seconds).',
     lockDuration: 'Pass "lease" to work, in seconds.',
     timeout: 'To limit an attempt, pass "timeLimit" to work, in seconds.',
@@ -52,25 +105,38 @@ function warnOnce(text) {
 
 /** @param {string} name @param {string[]} known */
 function adviceOn(name, known) {
-  const owners = Object.entries(KNOWN)
-    .filter(([, names]) => /** @type {string[]} */ (names).includes(name))
+  const owners = Object.entries(OPTIONS)
+    .filter(([, kinds]) => Object.hasOwn(kinds, name))
     .map(([method]) => method);
   if (owners.length && !ADVICE.has(name)) return `It is an option of ${owners.join(', ')}.`;
   return ADVICE.get(name) ?? (known.length ? `Its options are ${known.join(', ')}.` : 'It has no options.');
 }
 
-/** Returns `options`. @template T @param {keyof typeof KNOWN} method @param {T} options */
-export function checkOptions(method, options) {
-  if (typeof options !== 'object') {
-    warnOnce(`${method} ignores a ${typeof options} in the place of its options. Pass an object.`);
-    return options;
+/**
+ * Returns the converted options, or throws. An unknown one is only logged, because programs that pass one work.
+ * @template {Call} C @param {C} call @param {unknown} options @returns {Options<C>}
+ */
+export function readOptions(call, options) {
+  /** @type {Record<string, (name: string, value: unknown) => unknown>} */
+  const kinds = OPTIONS[call];
+  if (!isPlainObject(options)) {
+    throw refusal(`The options of ${call}`, `a plain object, as in { ${Object.keys(kinds).join(', ')} }`, options);
   }
-  /** @type {string[]} */
-  const known = KNOWN[method];
-  for (const name in options) {
-    if (!known.includes(name) && options[name] !== undefined) {
-      warnOnce(`${method} ignores the unknown option "${name}". ${adviceOn(name, known)}`);
+  /** @type {Record<string, any>} */
+  const read = {};
+  for (const [name, value] of Object.entries(options)) {
+    if (Object.hasOwn(kinds, name)) {
+      read[name] = value === undefined ? value : kinds[name](name, value);
+    } else if (OPEN_ENDED.includes(call)) {
+      read[name] = value;
+    } else if (value !== undefined) {
+      // `new Release({ seconds: 30 })` would run its task again at once, without end.
+      if (call === 'new Release') {
+        throw new TypeError(`${call} has no option "${name}". Its options are ${Object.keys(kinds).join(', ')}.`);
+      }
+      warnOnce(`${call} ignores the unknown option "${name}". ${adviceOn(name, Object.keys(kinds))}`);
     }
   }
-  return options;
+  if (read.at !== undefined && read.delay !== undefined) throw new TypeError('Pass either at or delay, not both.');
+  return /** @type {Options<C>} */ (read);
 }

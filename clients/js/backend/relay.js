@@ -1,11 +1,9 @@
 // The client. types.d.ts documents its methods.
-import { types } from 'node:util';
 import { checkPath } from '../src/segments.js';
 import { Batcher, encodeMessage } from './batcher.js';
-import { dueTime } from './due.js';
 import { Feed, follow, loadHistory, loadOccupancy } from './follow.js';
 import { Http, RelayError, channelPath, checkName, duration, encodeSegment } from './http.js';
-import { checkOptions } from './options.js';
+import { readOptions } from './options.js';
 import { payload } from './payload.js';
 import { BadName, ForeignResponse } from './responses.js';
 import { untilSignal } from './signals.js';
@@ -13,10 +11,11 @@ import { closeStream } from './stream-channel.js';
 import { writeStream } from './stream.js';
 import { loadTask, waitForResult } from './tasks.js';
 import { tracer } from './tracing.js';
-import { Worker } from './worker.js';
+import { isList, isPlainObject, optional, toFiniteSeconds, toId, toList, toText } from './values.js';
+import { Worker, checkHandler } from './worker.js';
 
 /** @import { Span } from './tracing.js' */
-/** @import { FollowOptions, PublishOptions, RelayOptions, ScheduleOptions, StreamOptions, StreamWriter, Task, WorkOptions } from './types.js' */
+/** @import { Duration, FollowOptions, Id, PublishOptions, RelayOptions, StreamOptions, StreamWriter, Task, WorkOptions } from './types.js' */
 
 /** @param {Map<string, RelayError>} failed @param {number} total */
 function summarize(failed, total) {
@@ -31,12 +30,11 @@ function summarize(failed, total) {
   return Object.assign(error, { failed, isUncertain: errors.some(({ isUncertain }) => isUncertain) });
 }
 
-/** Ignoring `group` would affect the tasks of all groups. @param {'pause' | 'resume'} method @param {object} options */
-function refuseGroup(method, options) {
-  if ('group' in Object(options)) {
+/** Ignoring `group` would affect the tasks of all groups. @param {'pause' | 'resume'} method @param {unknown} argument */
+function refuseGroup(method, argument) {
+  if ('group' in Object(argument)) {
     throw new TypeError(`${method} applies to the whole queue, and cannot be limited to a group.`);
   }
-  checkOptions(method, options);
 }
 
 /** @param {string} name */
@@ -46,15 +44,16 @@ export class Relay {
   #http;
   #publisher;
 
-  /** @param {string | string[]} url @param {string} [token] @param {RelayOptions} options */
+  /** @param {string | URL | Iterable<string | URL>} url @param {string} [token] @param {RelayOptions} options */
   constructor(url, token, options = {}) {
-    const { retryFor = 30, fetch } = checkOptions('new Relay', options);
+    const { retryFor = 30, fetch } = readOptions('new Relay', options);
     this.#http = new Http(url, token, retryFor, fetch);
     this.#publisher = new Batcher(this.#http);
   }
 
-  /** @param {string | readonly string[]} channel @param {unknown} data @param {PublishOptions} options @returns {Promise<any>} */
-  async publish(channel, data, options = {}) {
+  /** @param {string | Iterable<string>} target @param {unknown} data @param {PublishOptions} options @returns {Promise<any>} */
+  async publish(target, data, options = {}) {
+    const channel = isList(target) ? toList('channels', target) : target;
     const span = tracer()?.startSend(channel, options?.name);
     if (!span) return this.#publish(channel, data, options);
     try {
@@ -69,11 +68,10 @@ export class Relay {
     }
   }
 
-  /** @param {string | readonly string[]} channel @param {unknown} data @param {PublishOptions} options @param {Span} [span] @returns {Promise<any>} */
+  /** @param {string | string[]} channel @param {unknown} data @param {PublishOptions} options @param {Span} [span] @returns {Promise<any>} */
   async #publish(channel, data, options, span) {
-    const { name, user, key, delay, at, group, replace, traceparent, tracestate } = checkOptions('publish', options);
-    const trace = traceparent ? { traceparent, tracestate: tracestate ?? undefined } : span?.traceContext();
-    const [wait, due] = [duration(delay), dueTime({ at, delay })];
+    const { name, user, key, delay, at, group, replace, traceparent, tracestate } = readOptions('publish', options);
+    const trace = traceparent ? { traceparent, tracestate } : span?.traceContext();
     /** @param {{ type?: string, data: string }} content */
     const toMessage = (content) =>
       encodeMessage({
@@ -81,9 +79,9 @@ export class Relay {
         data: content.data,
         name,
         user,
-        key: key ?? undefined,
-        delay: wait,
-        at: due,
+        key,
+        delay: duration(delay),
+        at,
         group,
         replace: replace || undefined,
         ...trace,
@@ -93,52 +91,61 @@ export class Relay {
     const content = payload(data);
     const message = 'then' in content ? content.then(toMessage) : toMessage(content);
     if (!Array.isArray(channel)) {
-      const [{ outcome }] = await this.#publisher.publishInNamespace([/** @type {string} */ (channel)], message);
+      const [{ outcome }] = await this.#publisher.publishInNamespace([channel], message);
       if (outcome instanceof RelayError) throw outcome;
       return outcome;
     }
-    const listed = [...channel];
-    const results = await this.#publisher.publish([...new Set(listed)], message);
+    const results = await this.#publisher.publish([...new Set(channel)], message);
     const failed = /** @type {Map<string, RelayError>} */ (
       new Map([...results].filter(([, outcome]) => outcome instanceof RelayError))
     );
     if (failed.size) throw summarize(failed, results.size);
-    return listed.map((each) => results.get(each));
+    return channel.map((each) => results.get(each));
   }
 
   /** @template T @param {string} channel @param {(out: StreamWriter) => T | Promise<T>} block @param {StreamOptions} options */
   async stream(channel, block, options = {}) {
+    if (typeof block !== 'function') {
+      throw new TypeError('Expected stream(channel, block, options), where block is a function.');
+    }
+    const read = readOptions('stream', options);
     await this.#publisher.flush(checkName(channel));
-    return writeStream(this.#http, channel, block, checkOptions('stream', options));
+    return writeStream(this.#http, channel, block, read);
   }
 
   /** @param {string} channel @param {{ error?: unknown }} options */
   async closeStream(channel, options = {}) {
     await this.#publisher.flush(channel);
-    await closeStream(this.#http, channel, checkOptions('closeStream', options));
+    await closeStream(this.#http, channel, readOptions('closeStream', options));
   }
 
-  /** @param {string} channel @param {{ since?: string }} options */
-  history(channel, options = {}) {
-    const { since = 'all' } = checkOptions('history', options);
+  /** @param {string} channel @param {{ since?: string | number }} options */
+  async history(channel, options = {}) {
+    const { since = 'all' } = readOptions('history', options);
     return loadHistory(this.#http, channel, since);
   }
 
   /** @param {string} channel @param {FollowOptions} options */
   follow(channel, options = {}) {
-    const { since = 'now', stop } = checkOptions('follow', options);
+    const { since = 'now', stop } = readOptions('follow', options);
     return follow(this.#http, checkName(channel), { since, stop });
   }
 
-  /** @param {string} name @param {string[]} channels */
-  async createFeed(name, channels, { events = ['message'], ...settings } = {}) {
-    const body = { pattern: 'pub-sub', durable: true, ...settings, feed: { channels, events } };
+  /** @param {string} name @param {Iterable<string>} channels */
+  async createFeed(name, channels, options = {}) {
+    const { events = ['message'], ...settings } = readOptions('createFeed', options);
+    const body = {
+      pattern: 'pub-sub',
+      durable: true,
+      ...settings,
+      feed: { channels: toList('channels', channels), events },
+    };
     await this.#http.request('PUT', channelPath(name), body, { needs: 'data' });
   }
 
   /** @param {string} name @param {FollowOptions} options */
   followFeed(name, options = {}) {
-    const { since = 'all', stop } = checkOptions('followFeed', options);
+    const { since = 'all', stop } = readOptions('followFeed', options);
     return new Feed(this.#http, checkName(name), { since, stop });
   }
 
@@ -147,18 +154,16 @@ export class Relay {
     return loadOccupancy(this.#http, feed);
   }
 
-  /** @param {{ user?: string, channel?: string }} filter */
+  /** @param {{ user?: Id, channel?: string }} filter */
   async recheck(filter) {
-    const { user, channel } = checkOptions('recheck', filter);
+    const { user, channel } = readOptions('recheck', filter);
     return (await this.#http.request('POST', '/rechecks', { user, channel })).data;
   }
 
   /** @param {string} queue @param {(task: Task) => unknown} handler @param {WorkOptions} options */
   async work(queue, handler, options = {}) {
-    const { concurrency = 1, lease, timeLimit, stopTimeout, results = false, stop } = checkOptions('work', options);
-    if (stop && typeof stop.aborted !== 'boolean') {
-      throw new TypeError('stop must be an AbortSignal, such as controller.signal.');
-    }
+    checkHandler(handler);
+    const { concurrency = 1, lease, timeLimit, stopTimeout, results = false, stop } = readOptions('work', options);
     const run = (/** @type {AbortSignal} */ signal) =>
       new Worker(this.#http, queue, handler, {
         concurrency,
@@ -171,18 +176,17 @@ export class Relay {
     await (stop ? run(stop) : untilSignal(run));
   }
 
-  /** @param {string} queue @param {number | null} [seconds] */
+  /** @param {string} queue @param {Duration | null} [seconds] */
   async pause(queue, seconds) {
-    // Other libraries take options here. A `Date` is none, and ignoring it would pause for good.
-    if (types.isDate(seconds)) throw new TypeError('Expected pause(queue, seconds), but got a Date.');
-    if (seconds && typeof seconds === 'object') refuseGroup('pause', seconds);
-    const length = typeof seconds === 'object' ? undefined : duration(seconds);
+    refuseGroup('pause', seconds);
+    const length = duration(optional(toFiniteSeconds)('seconds', seconds));
     await this.#http.request('POST', channelPath(queue, 'pause'), length && { for: length });
   }
 
   /** @param {string} queue */
   async resume(queue, options = {}) {
     refuseGroup('resume', options);
+    readOptions('resume', options);
     await this.#http.request('POST', channelPath(queue, 'resume'));
   }
 
@@ -191,11 +195,9 @@ export class Relay {
     return loadTask(this.#http, queue, cursor);
   }
 
-  /** @param {string} queue @param {string} cursor @param {{ timeout?: number }} options */
+  /** @param {string} queue @param {string} cursor @param {{ timeout?: Duration | null }} options */
   async result(queue, cursor, options = {}) {
-    // Ignoring a number here would wait forever.
-    if (typeof options !== 'object') throw new TypeError('Expected result(queue, cursor, { timeout }).');
-    return waitForResult(this.#http, queue, cursor, checkOptions('result', options).timeout);
+    return waitForResult(this.#http, queue, cursor, readOptions('result', options).timeout);
   }
 
   /** @param {string} queue @param {string} cursor */
@@ -209,10 +211,10 @@ export class Relay {
     }
   }
 
-  /** @param {string} queue @param {string | number} group */
+  /** @param {string} queue @param {Id} group */
   async cancelGroup(queue, group) {
     // Without a group, this route cancels the tasks of all groups.
-    const name = encodeSegment(typeof group === 'number' ? String(group) : group);
+    const name = encodeSegment(toId('group', group));
     let count = 0;
     // Cancelling any other task activates a blocked one, which a worker could then lease.
     for (const state of ['blocked', 'delayed', 'ready']) {
@@ -228,10 +230,12 @@ export class Relay {
     return count;
   }
 
-  /** @param {string} name @param {ScheduleOptions} options */
-  async schedule(name, options) {
+  /** @param {string} name @param {unknown} queue Or one object with all other arguments. @param {unknown} [cron] @param {unknown} options @returns {Promise<any>} */
+  async schedule(name, queue, cron, options = {}) {
+    if (isPlainObject(queue) && cron === undefined) ({ queue, cron, ...options } = queue);
     // The server refuses an unknown option. Ignoring one, such as `tz`, would run the schedule at the wrong times.
-    return (await this.#http.request('PUT', schedulePath(name), options, { needs: 'data' })).data;
+    const body = { ...readOptions('schedule', options), queue: toText('queue', queue), cron: toText('cron', cron) };
+    return (await this.#http.request('PUT', schedulePath(name), body, { needs: 'data' })).data;
   }
 
   /** @param {string} name */
@@ -260,7 +264,7 @@ export class Relay {
 
   /** @param {string} method @param {string} path @param {unknown} [body] */
   async request(method, path, body) {
-    if (!path.startsWith('/')) throw new TypeError('The path must start with a slash.');
+    if (!toText('path', path).startsWith('/')) throw new TypeError('The path must start with a slash.');
     const [route] = path.split('?');
     if (path !== '/') {
       if (route.endsWith('/')) {
@@ -268,7 +272,7 @@ export class Relay {
       }
       checkPath(route, BadName);
     }
-    const verb = method.toUpperCase();
+    const verb = toText('method', method).toUpperCase();
     if (!/^[A-Z]+$/.test(verb)) throw new TypeError('Expected a method such as GET or POST.');
     if (body !== undefined && ['GET', 'HEAD'].includes(verb)) {
       throw new TypeError(`A ${verb} request cannot have a body.`);

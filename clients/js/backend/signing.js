@@ -2,9 +2,10 @@
 import { createHmac, timingSafeEqual } from 'node:crypto';
 import { toJson } from '../src/json.js';
 import { createEvent, parseEvent, parseTask } from './events.js';
-import { checkOptions } from './options.js';
+import { readOptions } from './options.js';
+import { toId, toList } from './values.js';
 
-/** @import { AuthorizeRequest, SignedRequest, TokenOptions } from './types.js' */
+/** @import { AuthorizeRequest, Id, SignedRequest, TokenOptions } from './types.js' */
 
 const CLOCK_TOLERANCE_SECONDS = 300;
 
@@ -12,9 +13,9 @@ export class SignatureError extends Error {
   name = 'SignatureError';
 }
 
-/** @param {string} secret @param {string} user @param {TokenOptions} options */
+/** @param {string} secret @param {Id} user @param {TokenOptions} options */
 export function signToken(secret, user, options = {}) {
-  const { ttl = 300, receive, send, info, claims } = checkOptions('signToken', options);
+  const { ttl = 300, receive, send, info, claims } = readOptions('signToken', options);
   if (!secret) throw new TypeError('The secret is empty.');
   const now = Math.floor(Date.now() / 1000);
   // A token without a list gets all that the rules allow, so no list may be dropped here.
@@ -32,7 +33,7 @@ export function signToken(secret, user, options = {}) {
   }
   const parts = [
     { alg: 'HS256', typ: 'JWT' },
-    { sub: user, iat: now, exp: now + Math.round(ttl), ...claims, ...own },
+    { sub: toId('user', user), iat: now, exp: now + Math.round(ttl), ...claims, ...own },
   ];
   const signed = parts.map((part) => Buffer.from(toJson(part)).toString('base64url')).join('.');
   return `${signed}.${createHmac('sha256', secret).update(signed).digest('base64url')}`;
@@ -94,12 +95,12 @@ export function verifyAuthorize(...request) {
     claims,
     channels,
     grant(granted, may = ['receive', 'send']) {
-      const allowed = new Set(granted);
+      const [allowed, rights] = [new Set(toList('channels', granted)), toList('may', may)];
       return {
         may: Object.fromEntries(
           channels
             .filter((/** @type {string} */ channel) => allowed.has(channel))
-            .map((/** @type {string} */ channel) => [channel, may]),
+            .map((/** @type {string} */ channel) => [channel, rights]),
         ),
       };
     },

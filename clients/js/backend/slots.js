@@ -4,9 +4,9 @@
 // a long poll asks for the slots that stay free. Each request reserves the slots that it asks for, so acks need not wait for the poll.
 import { ACK_WITHOUT_RESULT, batchBody, takeBatch } from './acks.js';
 import { endOfIteration, now, sleep } from './clock.js';
-import { Backoff, RelayError, channelPath, duration, temporary, warn, warnOfRetry } from './http.js';
+import { errorText } from './failure.js';
+import { Backoff, JsonText, RelayError, channelPath, duration, temporary, warn, warnOfRetry } from './http.js';
 import { isSuspect, postponement, quarantine } from './quarantine.js';
-import { Reporter } from './reporter.js';
 
 /** @import { Finished } from './acks.js' */
 /** @import { Http } from './http.js' */
@@ -35,7 +35,6 @@ export class Slots {
   #attempt;
   #name;
   #expectsRecords;
-  #reporter;
   /** The tasks whose handlers run, or are about to. */
   #running = 0;
   /** The running tasks that `run` does not wait for. @type {Set<Leased>} */
@@ -71,7 +70,6 @@ export class Slots {
     this.#attempt = attempt;
     this.#name = name;
     this.#expectsRecords = results;
-    this.#reporter = new Reporter(queue, (path, body) => this.#post(path, body));
   }
 
   get running() {
@@ -248,13 +246,24 @@ export class Slots {
     this.#reporting += 1;
     quarantine.beginRequest();
     try {
-      await this.#http.retry(() => this.#reporter.send({ lease, cursor }, { action, options, result }), { since });
+      const body = result ? new JsonText(`{"result":${result}}`) : options;
+      await this.#http.retry(() => this.#post(channelPath(this.#queue, 'leases', lease, action), body), { since });
     } catch (error) {
-      const { status, message } = /** @type {RelayError} */ (error);
+      const { status, code, message } = /** @type {RelayError} */ (error);
       if (result) {
         // Any error counts, because a proxy can refuse a body with any status, or by closing the connection.
         warn(`The result of task ${cursor} is omitted, because its ack has failed: ${message}`);
         await this.#report({ lease, cursor }, ACK_WITHOUT_RESULT, since);
+      } else if (status === 403 && options.pause) {
+        // The next tasks would reach the service that the pause was meant to protect.
+        this.fail(
+          new RelayError(`The worker has stopped, because it may not pause ${this.#queue}: ${message}`, status, code),
+        );
+        await this.#report({ lease, cursor }, { action, options: { ...options, pause: undefined } }, since);
+      } else if (status === 400 && options.at) {
+        warn(`The attempt at task ${cursor} fails, because the server has refused its time: ${message}`);
+        const failure = { ...options, at: undefined, pause: undefined, error: options.error ?? errorText(message) };
+        await this.#report({ lease, cursor }, { action: 'nack', options: failure }, since);
       } else if (status === 413 && options.stack) {
         // A stack can exceed a low `max-body-size`. The nack matters more.
         await this.#report({ lease, cursor }, { action, options: { ...options, stack: undefined } });

@@ -5,7 +5,7 @@ import { StreamClosed } from './stream-channel.js';
 import { StreamOutbox } from './stream-outbox.js';
 
 /** @import { StreamChannel } from './stream-channel.js' */
-/** @import { StreamOptions } from './types.js' */
+/** @import { Options } from './options.js' */
 
 const TEXT_INTERVAL_SECONDS = 0.05;
 const PROGRESS_INTERVAL_SECONDS = 0.5;
@@ -38,7 +38,7 @@ export class StreamSender {
   #wake = () => {};
   #onRoom = () => {};
 
-  /** @param {StreamChannel} channel @param {StreamOptions} options */
+  /** @param {StreamChannel} channel @param {Options<'stream'>} options */
   constructor(channel, options) {
     this.#channel = channel;
     this.#options = options;

@@ -10,7 +10,8 @@ import { HEARTBEAT_SECONDS, SENDER, StreamSender } from './stream-sender.js';
 import { isNack, isRelease } from './worker.js';
 
 /** @import { Http } from './http.js' */
-/** @import { StreamOptions, StreamWriter, Task } from './types.js' */
+/** @import { Options } from './options.js' */
+/** @import { StreamWriter, Task } from './types.js' */
 /** @typedef {'retried' | 'failed' | 'cancelled'} Fate */
 
 // A chain of causes can be a cycle.
@@ -26,18 +27,12 @@ const NO_QUEUE_WARNING =
 const snapshot = (/** @type {unknown} */ value) => JSON.parse(toJson(value ?? null));
 
 /**
- * @template T @param {Http} http @param {string} name @param {(out: StreamWriter) => T | Promise<T>} block @param {StreamOptions} options
+ * @template T @param {Http} http @param {string} name @param {(out: StreamWriter) => T | Promise<T>} block @param {Options<'stream'>} options
  * @returns {Promise<T | undefined>}
  */
 export async function writeStream(http, name, block, { task, interval, lastAttempt }) {
-  if (typeof block !== 'function') {
-    throw new TypeError('Expected stream(channel, block, options), where block is a function.');
-  }
   if (interval !== undefined && !(interval >= 0 && interval <= HEARTBEAT_SECONDS)) {
     throw new RangeError(`interval must be 0 to ${HEARTBEAT_SECONDS} seconds.`);
-  }
-  if (lastAttempt !== undefined && typeof lastAttempt !== 'boolean') {
-    throw new TypeError('lastAttempt must be true or false.');
   }
   const channel = new StreamChannel(http, name, task?.cancelled);
   const sender = new StreamSender(channel, { task, interval, lastAttempt });

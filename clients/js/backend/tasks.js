@@ -43,9 +43,7 @@ export async function loadTask(http, queue, cursor, deadline = Infinity, inLoop 
 
 /** @param {Http} http @param {string} queue @param {string} cursor */
 export async function waitForResult(http, queue, cursor, timeout = Infinity) {
-  if (!(typeof timeout === 'number' && timeout >= 0)) {
-    throw new RangeError('timeout must be a number of seconds, at least 0.');
-  }
+  if (timeout < 0) throw new RangeError('timeout must be at least 0 seconds.');
   const deadline = now() + timeout * 1000;
   // The first lookup fails at once, like any single call.
   let task = await loadTask(http, queue, cursor, deadline);

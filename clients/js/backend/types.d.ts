@@ -1,4 +1,18 @@
-// Types of `wrs-client/backend`, the client for Node.js backends. All durations are in seconds.
+// Types of `wrs-client/backend`, the client for Node.js backends.
+
+/** These types describe Temporal by its tags, so that they need no particular `lib`. */
+interface Tagged<Tag extends string> {
+  readonly [Symbol.toStringTag]: Tag;
+}
+
+/** A number of seconds, text with a unit such as `'10m'`, or a `Temporal.Duration` without months and years. */
+export type Duration = number | string | Tagged<'Temporal.Duration'>;
+
+/** A string or an integer. `7` and `'7'` are the same id. */
+export type Id = string | number | bigint;
+
+/** Strings in an array, a `Set` or another iterable that is not itself a string. */
+export type List<Item extends string = string> = Iterable<Item> & object;
 
 /** Where a record of a feed comes from. `channel` and `cursor` identify a message, even if it is copied twice. */
 export interface Source {
@@ -102,16 +116,19 @@ export interface Receipt {
   clients: number;
 }
 
-/** A `Date`, or an RFC 3339 time with an offset, at most 366 days ahead. A past time means now. Anything else is a `TypeError`. */
-export type DueTime = Date | string | null;
+/** A `Date`, an exact Temporal value, or text with an offset, which the server judges. It is at most 366 days ahead, and a past time means now. */
+export type DueTime = Date | Tagged<'Temporal.Instant' | 'Temporal.ZonedDateTime'> | string | null;
 
-export interface ScheduleOptions {
-  queue: string;
-  cron: string;
+export interface ScheduleSettings {
   /** An IANA name, such as `Europe/Berlin`. The default is UTC. */
   timezone?: string;
   /** Any JSON value. Each task is `{ due, data }`. */
   data?: unknown;
+}
+
+export interface ScheduleOptions extends ScheduleSettings {
+  queue: string;
+  cron: string;
 }
 
 /** Times are Unix milliseconds. */
@@ -128,18 +145,18 @@ export interface Schedule extends ScheduleOptions {
 export interface PublishOptions {
   name?: string;
   /** The sender. It needs the API token. */
-  user?: string;
+  user?: Id | null;
   /** Your own idempotency key, which also covers a second call. Without it, the retries of this call are still stored once. */
-  key?: string;
+  key?: Id | null;
   /** How long a task waits before it is ready, up to 366 days. */
-  delay?: number;
+  delay?: Duration | null;
   /** Instead of `delay`: when the task is ready. */
   at?: DueTime;
   /**
    * Tasks of one group run in order, unless the queue has `ordered = false`. While a group has reached the queue's `groupSize`, its
    * tasks are retried in order, and those of other groups overtake them. After `retryFor`, they fail with the code `group-full`.
    */
-  group?: string | number;
+  group?: Id | null;
   /**
    * Replaces the last task of `group`, if that was also added with `replace`, has the same `name` and `user`, and has never been leased.
    * With `at`, it also replaces a task that waits after a release or a failure, and the new time wins. With `delay`, the earlier time does.
@@ -171,13 +188,13 @@ export interface StreamOptions {
   task?: Task;
   /** For a job of another queue, such as BullMQ. If it is false, an exception leaves the stream open for the next attempt. */
   lastAttempt?: boolean;
-  /** The shortest time between two messages. The default is 0.05, or 0.5 for progress alone. */
-  interval?: number;
+  /** The shortest time between two messages. The default is 0.05 seconds, or 0.5 for progress alone. */
+  interval?: Duration | null;
 }
 
 export interface FollowOptions {
   /** A cursor, or a position such as `all`, `now` or `-50`. A wildcard takes `now` or `-1`. */
-  since?: string;
+  since?: string | number;
   /** Ends the iteration. */
   stop?: AbortSignal;
 }
@@ -185,13 +202,13 @@ export interface FollowOptions {
 export interface WorkOptions {
   /** How many tasks run at once. The default is 1. */
   concurrency?: number;
-  /** How soon the tasks of a crashed worker run again. The default is the queue's `lease`, or 30 if the token cannot read that. */
-  lease?: number;
+  /** How soon the tasks of a crashed worker run again. The default is the queue's `lease`, or 30 seconds if the token cannot read that. */
+  lease?: Duration | null;
   /** Cancels a handler that has run for this long, and fails its attempt. If it still runs 10 seconds later, `work` rejects.
    * After 10 more seconds the process exits, unless the program has its own signal handler. */
-  timeLimit?: number;
+  timeLimit?: Duration | null;
   /** Cancels the handlers that still run this long after a stop, and releases their tasks. If one still runs 10 seconds later, `work` rejects. */
-  stopTimeout?: number;
+  stopTimeout?: Duration | null;
   /** Stores what the handler returns, if the queue has `keep`. A value that is not JSON or exceeds 16 KiB is logged and omitted. */
   results?: boolean;
   /** Stops the worker, instead of SIGINT and SIGTERM. */
@@ -201,42 +218,42 @@ export interface WorkOptions {
 export type Fetch = (request: Request, options: { signal: AbortSignal }) => Promise<Response>;
 
 export interface RelayOptions {
-  /** How long a request is retried. The default is 30. */
-  retryFor?: number;
+  /** How long a request is retried. The default is 30 seconds. */
+  retryFor?: Duration;
   /** Sends all requests of this client, instead of the global `fetch` and its dispatcher. */
   fetch?: Fetch;
 }
 
 /** A client for one node, or for a list of nodes. */
 export class Relay {
-  constructor(url: string | string[], token?: string, options?: RelayOptions);
+  constructor(url: string | URL | readonly (string | URL)[], token?: string, options?: RelayOptions);
   /** Publishes a message or adds a task: a string as text, bytes as binary, and anything else as JSON. A channel gets its messages in the order of the calls. */
   publish(channel: string, data: {} | null, options?: PublishOptions): Promise<Receipt>;
   /** Publishes to each channel. If some still fail after the retries, the error lists them in `failed`, and the others have the message. */
-  publish(channels: readonly string[], data: {} | null, options?: PublishOptions): Promise<Receipt[]>;
+  publish(channels: List, data: {} | null, options?: PublishOptions): Promise<Receipt[]>;
   /** Runs `block`, sends what it writes, and closes the stream with its result. Resolves to that result, or to undefined after Stop. */
   stream<T>(channel: string, block: (out: StreamWriter) => T | Promise<T>, options?: StreamOptions): Promise<T | undefined>;
   /** Returns the stored messages, by default `all`, without waiting for new ones. */
-  history(channel: string, options?: { since?: string }): Promise<History>;
+  history(channel: string, options?: { since?: string | number }): Promise<History>;
   /** Closes a closable channel. For a stream, that means Stop. With the field `error`, which is any JSON value, the stream ends as `failed` instead. */
   closeStream(channel: string, options?: { error?: unknown }): Promise<void>;
   /** Yields the events of a channel or a wildcard, by default from `now`. After a lost connection, it resumes or reports a gap. */
   follow(channel: string, options?: FollowOptions): Subscription;
   /** Creates a feed unless it exists. It is a durable history, unless further channel settings say otherwise. */
-  createFeed(name: string, channels: string[], options?: { events?: ('message' | 'occupancy' | 'presence')[]; [setting: string]: unknown }): Promise<void>;
+  createFeed(name: string, channels: List, options?: { events?: List<'message' | 'occupancy' | 'presence'>; [setting: string]: unknown }): Promise<void>;
   /** Like `follow`, by default from `all`, and keeps the `occupancy` of the result current. */
   followFeed(name: string, options?: FollowOptions): Feed;
   /** Loads the occupied sources of a feed. */
   occupancy(feed: string): Promise<Occupancy>;
   /** Makes wrs ask the backend for these rights again. */
-  recheck(filter: { user?: string; channel?: string }): Promise<{ checked: number; ended: number }>;
+  recheck(filter: { user?: Id; channel?: string }): Promise<{ checked: number; ended: number }>;
   /** Calls `handler` for each task, which is acknowledged unless it throws. Resolves once the worker has stopped and all handlers have ended. */
   work(queue: string, handler: (task: Task) => unknown, options?: WorkOptions): Promise<void>;
   /**
    * Starts no further leases on this queue, for any worker, until `resume` or for `seconds`. Running tasks and publishes continue. It never
    * shortens another pause.
    */
-  pause(queue: string, seconds?: number | null): Promise<void>;
+  pause(queue: string, seconds?: Duration | null): Promise<void>;
   /** Ends a pause. Both calls are safe to repeat. */
   resume(queue: string): Promise<void>;
   /** Returns a task, or its record if it has finished in a queue with `keep`. Null if there is neither. */
@@ -245,12 +262,13 @@ export class Relay {
    * Waits until a task has succeeded, and returns its result, or null if it has none. The queue needs `keep`, and its worker `results`.
    * Rejects with `NoResult` as soon as there can be none. After `timeout`, it rejects with an error named `TimeoutError`, and the task continues.
    */
-  result(queue: string, cursor: string, options?: { timeout?: number }): Promise<any>;
+  result(queue: string, cursor: string, options?: { timeout?: Duration | null }): Promise<any>;
   /** Deletes a task, and cancels its handler within about two seconds. False if the task was already gone. */
   cancel(queue: string, cursor: string): Promise<boolean>;
   /** Deletes the waiting tasks of a group, and returns their number. Running tasks and dead letters stay. */
-  cancelGroup(queue: string, group: string | number): Promise<number>;
+  cancelGroup(queue: string, group: Id): Promise<number>;
   /** Creates or replaces a schedule, and returns it. Repeating the call changes nothing. */
+  schedule(name: string, queue: string, cron: string, options?: ScheduleSettings): Promise<Schedule>;
   schedule(name: string, options: ScheduleOptions): Promise<Schedule>;
   /** Deletes a schedule. The tasks that it has added stay. False if it was already gone. */
   unschedule(name: string): Promise<boolean>;
@@ -308,21 +326,22 @@ export interface OpenTelemetryApi {
 /** Makes a span for each `publish` and each attempt at a task, in all clients of this process. */
 export function instrument(api: OpenTelemetryApi): void;
 
-/** Seconds, or the text of a `Retry-After` header. It is clamped to 0 to 366 days. Anything else fails the attempt, with the queue's backoff. */
-export type RetryDelay = number | string | null;
+/** A duration, or the text of a `Retry-After` header. It is clamped to 0 to 366 days. Anything else fails the attempt, with the queue's backoff. */
+export type RetryDelay = Duration | null;
 
 /** Throw it in a handler to fail the attempt. `delay` or `at` replaces the backoff, and `dead` makes the task a dead letter. */
 export class Nack extends Error {
-  constructor(error?: string, options?: { delay?: RetryDelay; at?: DueTime; dead?: boolean });
+  constructor(error?: string | Error, options?: { delay?: RetryDelay; at?: DueTime; dead?: boolean });
 }
 
 /**
  * Throw it in a handler to give the task back without using an attempt. It runs again after `delay`, or at the time `at`.
  *
  * `pause` also pauses the whole queue until then. It needs the right to manage the queue, and fails the attempt without `delay` or `at`.
- * If the server refuses the pause, the worker logs that, and only this task waits. If it refuses `at`, the worker sends a delay instead.
+ * Without that right, the task still waits, the worker stops, and `work` rejects with the status 403.
  */
 export class Release extends Error {
+  constructor(delay?: RetryDelay, options?: { at?: DueTime; pause?: boolean });
   constructor(options?: { delay?: RetryDelay; at?: DueTime; pause?: boolean });
 }
 
@@ -330,11 +349,11 @@ export class Release extends Error {
 export class SignatureError extends Error {}
 
 export interface TokenOptions {
-  /** The default is 300. */
-  ttl?: number;
+  /** The default is 300 seconds. */
+  ttl?: Duration;
   /** With `receive` or `send`, these patterns are the user's only rights. */
-  receive?: string[];
-  send?: string[];
+  receive?: List;
+  send?: List;
   /** What presence shows about the user. */
   info?: unknown;
   claims?: Record<string, unknown>;
@@ -346,16 +365,16 @@ export interface AuthorizeRequest {
   claims: Record<string, any>;
   channels: string[];
   /** The body of a response that grants `may`, by default both rights, on `channels`, and refuses all others. */
-  grant(channels: Iterable<string>, may?: ('receive' | 'send')[]): { may: Record<string, string[]> };
+  grant(channels: List, may?: List<'receive' | 'send'>): { may: Record<string, string[]> };
 }
 
 /** The headers of `node:http` or of a `Request`, and the body as it arrived. */
 export type SignedRequest = [secret: string, headers: Headers | Record<string, string | string[] | undefined>, body: string | Uint8Array];
 
 /** Returns an id as one segment of a channel name, or as a group: `org:user` becomes `org!3Auser`. Throws if that is empty or too long. */
-export function segment(id: string | number): string;
+export function segment(id: Id): string;
 /** Returns a JWT with HS256. */
-export function signToken(secret: string, user: string, options?: TokenOptions): string;
+export function signToken(secret: string, user: Id, options?: TokenOptions): string;
 /** Throws `SignatureError` unless the request is signed with `secret`. */
 export function verifySignature(...request: SignedRequest): void;
 /** Verifies a request of a webhook in the JSON format, and returns its events. */

@@ -5,24 +5,24 @@ import { inspect, types } from 'node:util';
 import { ACK, ackWith } from './acks.js';
 import { Cancellation, timeLimitText } from './cancellation.js';
 import { TimerGroup } from './clock.js';
-import { dueTime } from './due.js';
 import { parseTask } from './events.js';
 import { describe, errorText, stackText, truncate } from './failure.js';
 import { duration, warn } from './http.js';
 import { LeaseLength } from './lease-length.js';
 import { Lease } from './lease.js';
-import { checkOptions } from './options.js';
+import { readOptions } from './options.js';
 import { Pacer } from './pacer.js';
 import { isSuspect, quarantine } from './quarantine.js';
-import { retryDelay } from './retry-delay.js';
+import { SECONDS_MAX, isTooLate, retryDelay } from './retry-delay.js';
 import { prepareForcedExit } from './signals.js';
 import { Slots } from './slots.js';
 import { tracer } from './tracing.js';
+import { isPlainObject, optional, toErrorText, toFields } from './values.js';
 
 /** @import { Http } from './http.js' */
 /** @import { Leased, Outcome } from './slots.js' */
 /** @import { Span } from './tracing.js' */
-/** @import { RetryDelay, Task } from './types.js' */
+/** @import { Task } from './types.js' */
 /** @typedef {{ concurrency: number, lease?: number, timeLimit?: number, stopTimeout?: number, results: boolean, stop: AbortSignal }} Options */
 
 const NAME_BYTES_MAX = 64;
@@ -39,12 +39,12 @@ export class Nack extends Error {
   name = 'Nack';
   [ACTION] = 'nack';
 
-  /** @param {string} error @param {{ delay?: RetryDelay, at?: Date | string | null, dead?: boolean }} options */
-  constructor(error = '', options = {}) {
-    super(error);
-    const { delay, at, dead = false } = checkOptions('new Nack', options);
+  /** @param {unknown} [error] @param {unknown} options */
+  constructor(error, options = {}) {
+    super(optional(toErrorText)('error', error));
+    const { delay, at, dead = false } = readOptions('new Nack', options);
     this.delay = delay;
-    this.at = dueTime({ at, delay });
+    this.at = at;
     this.dead = dead;
   }
 }
@@ -53,20 +53,29 @@ export class Release extends Error {
   name = 'Release';
   [ACTION] = 'release';
 
-  /** @param {{ delay?: RetryDelay, at?: Date | string | null, pause?: boolean }} options */
-  constructor(options = {}) {
+  /** @param {unknown} [first] The delay, or the options. @param {unknown} [second] The options after a delay. */
+  constructor(first, second) {
     super();
-    const { delay, at, pause = false } = checkOptions('new Release', options);
+    const options = isPlainObject(first) && second === undefined ? first : withDelay(first, second);
+    const { delay, at, pause = false } = readOptions('new Release', options);
     this.delay = delay;
-    this.at = dueTime({ at, delay });
+    this.at = at;
     this.pause = pause;
   }
+}
+
+/** @param {unknown} delay @param {unknown} options */
+function withDelay(delay, options = {}) {
+  const fields = toFields('The options of new Release', options);
+  if (delay === undefined || delay === null) return fields;
+  if (fields.delay !== undefined) throw new TypeError('Pass delay as the first argument or as an option, not as both.');
+  return { ...fields, delay };
 }
 
 /** Says why the time of a `Nack` or a `Release` is unusable, or is empty. @param {any} error */
 function faultOf({ delay, at, pause }) {
   const seconds = retryDelay(delay);
-  if (Number.isNaN(seconds)) return `The delay ${inspect(delay)} is neither seconds nor an HTTP date.`;
+  if (Number.isNaN(seconds)) return `The delay ${inspect(delay)} is neither a duration nor an HTTP date.`;
   return pause && !at && seconds === undefined ? 'A Release with pause needs a delay or at.' : '';
 }
 
@@ -80,7 +89,9 @@ function outcomeOf(task, error) {
   if (error?.[ACTION]) {
     const fault = faultOf(error);
     if (fault) warn(`Task ${task.cursor} failed in attempt ${task.attempt}. ${fault}`);
-    const due = { delay: fault ? undefined : duration(retryDelay(error.delay)), at: error.at };
+    const due = isTooLate(error.at)
+      ? { delay: duration(SECONDS_MAX) }
+      : { delay: fault ? undefined : duration(retryDelay(error.delay)), at: error.at };
     // The server refuses a pause of no length, as from `Retry-After: 0`.
     const pause = error.pause && due.delay !== duration(0) ? true : undefined;
     if (isRelease(error)) return { action: 'release', options: { ...due, pause } };
@@ -109,19 +120,18 @@ function workerName() {
 const generatorError = () =>
   new TypeError('The handler is a generator, which a call does not run. Pass a function, or an async function.');
 
-/** @param {unknown} handler @param {Options} options */
-function validate(handler, { concurrency, timeLimit, stopTimeout }) {
+/** @param {unknown} handler */
+export function checkHandler(handler) {
   if (typeof handler !== 'function' || /^class[\s{]/.test(Function.prototype.toString.call(handler))) {
     throw new TypeError('Expected work(queue, handler, options), where handler is a function.');
   }
   if (types.isGeneratorFunction(handler)) throw generatorError();
-  if (!(concurrency >= 1)) throw new RangeError('concurrency must be at least 1.');
-  if (timeLimit !== undefined && !(typeof timeLimit === 'number' && timeLimit > 0)) {
-    throw new RangeError('timeLimit must be a number of seconds above 0.');
-  }
-  if (stopTimeout !== undefined && !(typeof stopTimeout === 'number' && stopTimeout >= 0)) {
-    throw new RangeError('stopTimeout must be a number of seconds, at least 0.');
-  }
+}
+
+/** @param {Options} options */
+function checkLimits({ timeLimit, stopTimeout }) {
+  if (timeLimit !== undefined && timeLimit <= 0) throw new RangeError('timeLimit must be more than 0 seconds.');
+  if (stopTimeout !== undefined && stopTimeout < 0) throw new RangeError('stopTimeout must be at least 0 seconds.');
 }
 
 export class Worker {
@@ -139,7 +149,7 @@ export class Worker {
 
   /** @param {Http} http @param {string} queue @param {(task: Task) => unknown} handler @param {Options} options */
   constructor(http, queue, handler, options) {
-    validate(handler, options);
+    checkLimits(options);
     const { concurrency, lease, results, stop } = options;
     this.#handler = handler;
     this.#options = options;

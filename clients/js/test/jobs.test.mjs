@@ -339,7 +339,8 @@ describe('jobs', { timeout: 2 * PATIENCE_MS }, () => {
     const { name, relay, get } = await openQueue(t, server, 0);
     for (const group of ['a+b', 'a+b', 'a+b', 'c']) await relay.publish(name, 'task', { group });
     await relay.request('POST', `/channels/${name}/leases`);
-    for (const group of [undefined, null, '']) await assert.rejects(relay.cancelGroup(name, group), { status: 400 });
+    await assert.rejects(relay.cancelGroup(name), TypeError);
+    await assert.rejects(relay.cancelGroup(name, ''), { status: 400 });
     assert.equal(await relay.cancelGroup(name, 'a+b'), 2);
     assert.equal(await relay.cancelGroup('unused:queue', 'a+b'), 0);
     assert.deepEqual(await get().then(({ ready, blocked, leased }) => [ready, blocked, leased]), [1, 0, 1]);
@@ -350,7 +351,7 @@ describe('jobs', { timeout: 2 * PATIENCE_MS }, () => {
     await relay.pause(name, 600);
     assertNear((await get()).pausedUntil, Date.now() + 600_000);
     await relay.resume(name);
-    for (const seconds of [inDays(1), '30s', NaN]) await assert.rejects(relay.pause(name, seconds), TypeError);
+    for (const seconds of [inDays(1), '30', NaN]) await assert.rejects(relay.pause(name, seconds), TypeError);
     await assert.rejects(relay.pause(name, 0), { status: 400 });
     assert.equal((await get()).paused, false);
   });
@@ -379,7 +380,7 @@ describe('jobs', { timeout: 2 * PATIENCE_MS }, () => {
       assertNear(due, at);
       assert.deepEqual([attempts, paused, log], [...wanted, '']);
     }
-    for (const options of [{ at: new Date(NaN) }, { at: '2027-03-01T09:00:00' }, { at, delay: 0 }]) {
+    for (const options of [{ at: new Date(NaN) }, { at, delay: 0 }]) {
       assert.throws(() => new Release(options), TypeError);
       assert.throws(() => new Nack('busy', options), TypeError);
     }
@@ -397,15 +398,33 @@ describe('jobs', { timeout: 2 * PATIENCE_MS }, () => {
 
   const refusing = (status, isRefused) => (request, body) =>
     isRefused(body) && request.respond(status, { message: 'No.' });
-  test('after a missing right, a released task still waits', async (t) => {
-    const { due, attempts, paused, log } = await throwing(
-      t,
-      [new Release({ at: inDays(40), pause: true })],
-      refusing(403, ({ pause }) => pause),
-    );
-    assertNear(due, inDays(40));
-    assert.deepEqual([attempts, paused], [0, false]);
-    assert.match(log, /not paused: No\.$/);
+  test('a worker that may not pause releases its task and rejects', async (t) => {
+    const [{ name, relay, get }, at] = [await openQueue(t, server, 2), inDays(40)];
+    const { token } = await relay.request('POST', `/channels/${name}/tokens`, { may: ['receive'] });
+    const handler = () => Promise.reject(new Release({ at, pause: true }));
+    await assert.rejects(new Relay(server.url, token).work(name, handler, { lease: 3600 }), {
+      status: 403,
+      message: /may not pause/,
+    });
+    const [[{ due, attempts }], { ready, paused }] = [await get('/tasks?state=delayed'), await get()];
+    assert.deepEqual([due, attempts, ready, paused], [at.getTime(), 0, 1, false]);
+  });
+
+  test('the server judges a time as text, and one that it refuses fails the attempt', async (t) => {
+    const time = inDays(1);
+    const { due } = await throwing(t, [new Release({ at: time.toISOString().replace('T', ' ').replace('Z', '+00') })]);
+    assert.equal(due, time.getTime());
+    for (const at of ['2099-01-01T00:00:00', '2020-02-30T00:00:00Z']) {
+      for (const [thrown, reason] of [
+        [new Release({ at, pause: true }), /"at" is/],
+        [new Nack('busy', { at }), /^busy$/],
+      ]) {
+        const { attempts, paused, error, log } = await throwing(t, [thrown]);
+        assert.deepEqual([attempts, paused], [1, false]);
+        assert.match(error, reason);
+        assert.match(log, /has refused its time/);
+      }
+    }
   });
 
   test('a channel that is no queue refuses the options of a task', async () => {

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Nack, Relay, Release, signToken } from '../backend/index.js';
+import { Nack, Relay, signToken } from '../backend/index.js';
 
 const URL_OF_MOCK = 'http://wrs.invalid';
 
@@ -22,14 +22,13 @@ test('every method warns of an unknown option, once', async (t) => {
   const calls = {
     'new Relay': () => new Relay(URL_OF_MOCK, 'token', options),
     'new Nack': () => new Nack('no', options),
-    'new Release': () => new Release(options),
     signToken: () => signToken('secret', 'ada', options),
     publish: () => relay.publish('a', '', options),
     stream: () => relay.stream('a', () => {}, options),
     work: () => relay.work('a', () => {}, { ...options, lease: 30 }),
     recheck: () => relay.recheck(options),
     ...Object.fromEntries(
-      ['closeStream', 'history', 'follow', 'followFeed', 'pause', 'resume'].map((method) => [
+      ['closeStream', 'history', 'follow', 'followFeed', 'resume'].map((method) => [
         method,
         () => relay[method]('a', options),
       ]),
@@ -52,13 +51,11 @@ test('a warning names the right place', async (t) => {
     relay.work('a', () => {}, { limiter: { max: 1 }, lease: 30 }),
     { status: 400 },
   );
-  await assert.rejects(relay.history('a', 'all'), { status: 400 });
   assert.deepEqual(warnings(), [
     'publish ignores the unknown option "jobId". To add a task only once, pass "key" to publish.',
     'publish ignores the unknown option "attempts". Set "queue.attempts" in the settings of the queue.',
     'publish ignores the unknown option "timeLimit". It is an option of work.',
     'work ignores the unknown option "limiter". Set "queue.rate" in the settings of the queue.',
-    'history ignores a string in the place of its options. Pass an object.',
   ]);
 });
 
@@ -73,11 +70,8 @@ test('a group cannot be paused or resumed', async (t) => {
 test('signToken drops no list of rights', () => {
   const own = (options) => JSON.parse(Buffer.from(signToken('secret', 'ada', options).split('.')[1], 'base64url')).wrs;
   assert.deepEqual(own({ receive: ['a:1'], claims: { wrs: { info: 1 } } }), { info: 1, receive: ['a:1'] });
-  assert.deepEqual([{ claims: { wrs: { send: [] } } }, { receive: '' }, { receive: null }].map(own), [
-    { send: [] },
-    { receive: '' },
-    { receive: null },
-  ]);
+  assert.deepEqual(own({ claims: { wrs: { send: [] } } }), { send: [] });
+  for (const receive of ['', null]) assert.throws(() => own({ receive }), /receive must be a list/);
   assert.throws(() => own({ send: ['*'], claims: { wrs: { send: ['a:1'] } } }), /not in both/);
   assert.throws(() => own({ claims: { wrs: { receive: undefined } } }), /wrs is empty/);
   assert.deepEqual([{ receive: undefined }, { send: [], claims: { wrs: {} } }].map(own), [undefined, { send: [] }]);

@@ -575,12 +575,13 @@ describe('wrs-client/backend', { concurrency: true, timeout: 2 * PATIENCE_MS }, 
       [],
       [class {}],
       [function* handle() {}],
-      [() => {}, { lease: '30s' }],
+      [() => {}, { lease: '30' }],
+      [() => {}, { stopTimeout: NaN }],
       [() => {}, { stop: new AbortController() }],
     ]) {
       await assert.rejects(relay.work(jobs, ...rest), TypeError);
     }
-    for (const options of [{ timeLimit: 0 }, { timeLimit: '5m' }, { stopTimeout: -1 }, { stopTimeout: NaN }]) {
+    for (const options of [{ timeLimit: 0 }, { timeLimit: '0s' }, { stopTimeout: -1 }]) {
       await assert.rejects(
         relay.work(jobs, () => {}, options),
         RangeError,

@@ -119,7 +119,7 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
     for (const cursor of ['', '..', null, { cursor: 'a-1' }]) {
       await assert.rejects(server.relay.task('jobs:any', cursor), { code: 'bad-name' });
     }
-    for (const options of [5, { timeout: -1 }, { timeout: NaN }, { timeout: '5s' }]) {
+    for (const options of [5, { timeout: -1 }, { timeout: NaN }, { timeout: '5' }]) {
       await assert.rejects(server.relay.result('jobs:any', 'a-1', options), /timeout/);
     }
   });

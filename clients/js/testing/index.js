@@ -7,6 +7,8 @@ import { createInterface } from 'node:readline';
 import { fileURLToPath } from 'node:url';
 import { startTimer } from '../backend/clock.js';
 import { Relay, signToken } from '../backend/index.js';
+import { isPlainObject, optional, toText } from '../backend/values.js';
+import { kindOf } from '../src/json.js';
 
 /** @import { Server, ServerOptions } from './types.js' */
 /** @typedef {{ url: string, apiToken: string, jwtSecret: string, authorizeSecret: string, dir: string }} Announcement */
@@ -93,11 +95,14 @@ class ServerProcess {
 
 /** @param {ServerOptions} options @returns {Promise<Server>} */
 export async function startServer(options = {}) {
-  if (typeof options !== 'object' || Object.keys(options).some((name) => name !== 'config') || 'href' in options) {
+  if (!isPlainObject(options) || Object.keys(options).some((name) => name !== 'config')) {
     throw new TypeError('Expected startServer() or startServer({ config }).');
   }
   const binary = findBinary();
-  const config = typeof options.config === 'object' ? fileURLToPath(options.config.href) : options.config;
+  const config =
+    kindOf(options.config) === 'URL'
+      ? fileURLToPath(String(options.config))
+      : optional(toText)('config', options.config);
   let server = new ServerProcess(binary, ['--port-api', '0', ...(config === undefined ? [] : ['--config', config])]);
   const { url, apiToken, jwtSecret, authorizeSecret, dir } = await server.ready();
   const relay = new Relay(url, apiToken);

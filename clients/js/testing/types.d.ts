@@ -1,5 +1,5 @@
 // Types of `wrs-client/testing`, which runs a real server for tests and development.
-import type { Relay, TokenOptions } from '../backend/types.js';
+import type { Id, Relay, TokenOptions } from '../backend/types.js';
 
 export interface Server {
   readonly url: string;
@@ -12,7 +12,7 @@ export interface Server {
   /** The last 64 KiB of the server's output since it was last started. */
   readonly log: string;
   /** Signs a user's token. */
-  token(user: string, options?: TokenOptions): string;
+  token(user: Id, options?: TokenOptions): string;
   /** Deletes all channels, lifts all revocations, and forgets cached rights. */
   reset(): Promise<void>;
   /** Kills the server as a crash would, and starts it again with the same address and data. */

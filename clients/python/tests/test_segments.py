@@ -103,6 +103,7 @@ def call(request):
                 each.name: "a:b" for each in parameters if each.default is each.empty and each.name not in NOT_TEXT
             }
             arguments |= {name: text} | ({"handler": print, "stop": threading.Event()} if method == "work" else {})
+            arguments |= {each: [arguments[each]] for each in ("channels", "events") if each in arguments}
             if request.param == "blocking":
                 return call_blocking(relay, method, arguments)
             return loop.run_until_complete(call_async(relay, method, arguments))

@@ -80,8 +80,6 @@ def test_a_repeated_publish_confirms_its_time(wrs: Server) -> None:
     "options",
     [
         {"at": datetime(2030, 1, 1)},
-        {"at": "2030-01-01T00:00:00"},
-        {"at": "2030-02-30T00:00:00Z"},
         {"at": ""},
         {"at": 1893456000},
         {"at": after(60).date()},
@@ -91,8 +89,28 @@ def test_a_repeated_publish_confirms_its_time(wrs: Server) -> None:
 def test_an_unclear_time_is_refused_before_it_is_sent(wrs: Server, options: dict[str, Any]) -> None:
     with respx.mock:
         for use in (Release, Nack, lambda **given: wrs.relay.publish("jobs:any", "data", **given)):
-            with pytest.raises(ValueError, match="at must be|not both|day"):
+            with pytest.raises((TypeError, ValueError), match="at must be|not both"):
                 use(**options)
+
+
+def test_the_server_judges_a_time_as_text(wrs: Server) -> None:
+    queue, at = unique("jobs"), after(DAY).astimezone(UTC)
+    cursor = wrs.relay.publish(queue, "data", at=f"{at:%Y-%m-%d %H:%M:%S}+00").cursor
+    assert wrs.relay.task(queue, cursor).due == at.timestamp() * 1000
+    with pytest.raises(RelayError, match='"at" is'):
+        wrs.relay.publish(queue, "data", at=f"{at:%Y-%m-%d %H:%M:%S}")
+
+
+@pytest.mark.parametrize("at", ["2099-01-01T00:00:00", "2020-02-30T00:00:00Z"])
+def test_a_time_that_the_server_refuses_fails_the_attempt(
+    wrs: Server, caplog: pytest.LogCaptureFixture, at: str
+) -> None:
+    for error, reason in [(Release(at=at, pause=True), '"at" is'), (Nack("busy", at=at), "busy")]:
+        queue = unique("once")
+        cursor = wrs.relay.publish(queue, "data").cursor
+        wrs.relay.work(queue, **raising(error))
+        assert (tasks(wrs, queue), reason in wrs.relay.task(queue, cursor).error) == ([("dead", 1)], True)
+    assert caplog.text.count("has refused its time") == 2
 
 
 @both_clients
@@ -214,15 +232,20 @@ def test_a_pause_without_a_time_fails_the_attempt(wrs: Server, caplog: pytest.Lo
     assert (tasks(wrs, queue), "needs a delay or at" in caplog.text) == ([("dead", 1)], True)
 
 
-def test_a_worker_that_may_not_pause_still_releases_its_task(wrs: Server, caplog: pytest.LogCaptureFixture) -> None:
+@both_clients
+def test_a_worker_that_may_not_pause_releases_its_task_and_raises(wrs: Server, kind: Kind) -> None:
     queue, at = unique("jobs"), after(600)
-    cursor = wrs.relay.publish(queue, "data").cursor
+    cursor, _ = (wrs.relay.publish(queue, "data").cursor for _ in range(2))
     token = wrs.relay.request("POST", f"/channels/{queue}/tokens", {"may": ["receive"]})["token"]
-    with Relay(wrs.url, token) as relay:
-        relay.work(queue, lease=600, **raising(Release(at=at, pause=True)))
-    task = wrs.relay.task(queue, cursor)
-    assert (task.due, task.attempts, channel(wrs, queue)["paused"]) == (at.timestamp() * 1000, 0, False)
-    assert "its queue is not paused" in caplog.text
+
+    def handle(_: Task) -> None:
+        raise Release(at=at, pause=True)
+
+    with pytest.raises(RelayError, match="may not pause") as raised:
+        returned = kind(wrs.url, token).work(queue, handle, lease=600)
+        asyncio.run(returned)
+    assert (raised.value.status, wrs.relay.task(queue, cursor).due) == (403, at.timestamp() * 1000)
+    assert (tasks(wrs, queue), channel(wrs, queue)["paused"]) == ([("ready", 0), ("delayed", 0)], False)
 
 
 def refusal(status: int, code: str) -> httpx.Response:

@@ -1,4 +1,4 @@
-"""A client for backends of the wrs message relay. All durations are in seconds."""
+"""A client for backends of the wrs message relay. A duration is a number of seconds, a `timedelta`, or text with a unit."""
 
 from ._blocking import Feed, Relay, Stream, Subscription
 from ._errors import Nack, NoResult, RelayError, Release, StreamClosed

@@ -2,7 +2,6 @@
 
 import functools
 from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
-from datetime import datetime
 from typing import Any, Concatenate, Self, overload
 
 from ._client import Client
@@ -14,6 +13,7 @@ from ._io_blocking import BlockingIo, run
 from ._publish import Receipt
 from ._signals import Stop
 from ._stream import Writer
+from ._values import Duration, Id, Time
 from ._work.blocking import work
 from ._work.options import Options
 
@@ -99,7 +99,7 @@ class Stream(Writer):
 class Relay:
     """The blocking form of `AsyncRelay`. Threads and greenlets can share it, and it survives a fork."""
 
-    def __init__(self, url: str | Sequence[str], token: str | None = None, *, retry_for: float = 30) -> None:
+    def __init__(self, url: str | Sequence[str], token: str | None = None, *, retry_for: Duration = 30) -> None:
         urls = node_urls(url)
         self._connections = Connections(urls)
         self._io = BlockingIo(self._connections)
@@ -125,11 +125,11 @@ class Relay:
         data: Any,
         *,
         name: str | None = ...,
-        user: str | None = ...,
-        key: str | None = ...,
-        delay: float | None = ...,
-        at: datetime | str | None = ...,
-        group: str | int | None = ...,
+        user: Id | None = ...,
+        key: Id | None = ...,
+        delay: Duration | None = ...,
+        at: Time | None = ...,
+        group: Id | None = ...,
         replace: bool = ...,
         traceparent: str | None = ...,
         tracestate: str | None = ...,
@@ -142,11 +142,11 @@ class Relay:
         data: Any,
         *,
         name: str | None = ...,
-        user: str | None = ...,
-        key: str | None = ...,
-        delay: float | None = ...,
-        at: datetime | str | None = ...,
-        group: str | int | None = ...,
+        user: Id | None = ...,
+        key: Id | None = ...,
+        delay: Duration | None = ...,
+        at: Time | None = ...,
+        group: Id | None = ...,
         replace: bool = ...,
         traceparent: str | None = ...,
         tracestate: str | None = ...,
@@ -173,7 +173,12 @@ class Relay:
     request = _blocking(Client.request)
 
     def stream(
-        self, channel: str, *, task: Task | None = None, interval: float | None = None, last_attempt: bool | None = None
+        self,
+        channel: str,
+        *,
+        task: Task | None = None,
+        interval: Duration | None = None,
+        last_attempt: bool | None = None,
     ) -> Stream:
         """A writer for a closable channel. Pass the `task` that it belongs to, so that a failed attempt leaves it open for the next.
 
@@ -181,11 +186,11 @@ class Relay:
         """
         return Stream(self._http, channel, task, interval, last_attempt)
 
-    def follow(self, channel: str, *, since: str = "now") -> Subscription:
+    def follow(self, channel: str, *, since: str | int = "now") -> Subscription:
         """Yields the events of a channel or a wildcard. After a lost connection, it resumes or reports a gap."""
         return Subscription(Follower(self._http, channel, since))
 
-    def follow_feed(self, name: str, *, since: str = "all") -> Feed:
+    def follow_feed(self, name: str, *, since: str | int = "all") -> Feed:
         """Like `follow`, and keeps the `occupancy` of the result current."""
         return Feed(FeedFollower(self._http, name, since))
 
@@ -195,10 +200,10 @@ class Relay:
         handler: Callable[[Task], object],
         *,
         concurrency: int = 1,
-        lease: float | None = None,
+        lease: Duration | None = None,
         stop: Stop | None = None,
-        time_limit: float | None = None,
-        stop_timeout: float | None = None,
+        time_limit: Duration | None = None,
+        stop_timeout: Duration | None = None,
         results: bool = False,
         processes: int | None = None,
         max_tasks_per_process: int | None = None,

@@ -1,7 +1,7 @@
 """The calls that both clients have. They consist only of requests."""
 
 from collections.abc import Sequence
-from datetime import datetime
+from datetime import timedelta, tzinfo
 from typing import Any, overload
 from urllib.parse import urlencode
 
@@ -14,10 +14,30 @@ from ._responses import ForeignResponse
 from ._segments import check_path, check_segment
 from ._tasks import load_task, wait_for_result
 from ._tracing import tracer
+from ._values import (
+    Duration,
+    Id,
+    Time,
+    is_list,
+    optional,
+    to_finite_seconds,
+    to_id,
+    to_list,
+    to_seconds,
+    to_text,
+    to_zone,
+)
 
 HISTORY_PAGE = 1000
 # An error of `None` must not turn a failure into a Stop, which would acknowledge the stream's job.
 NO_ERROR: Any = object()
+
+
+def _setting(value: object) -> object:
+    """Gives each `timedelta` in a channel's settings the form that the server reads."""
+    if isinstance(value, dict):
+        return {name: _setting(each) for name, each in value.items()}
+    return duration(value.total_seconds()) if isinstance(value, timedelta) else value
 
 
 class Client:
@@ -32,11 +52,11 @@ class Client:
         data: Any,
         *,
         name: str | None = ...,
-        user: str | None = ...,
-        key: str | None = ...,
-        delay: float | None = ...,
-        at: datetime | str | None = ...,
-        group: str | int | None = ...,
+        user: Id | None = ...,
+        key: Id | None = ...,
+        delay: Duration | None = ...,
+        at: Time | None = ...,
+        group: Id | None = ...,
         replace: bool = ...,
         traceparent: str | None = ...,
         tracestate: str | None = ...,
@@ -49,11 +69,11 @@ class Client:
         data: Any,
         *,
         name: str | None = ...,
-        user: str | None = ...,
-        key: str | None = ...,
-        delay: float | None = ...,
-        at: datetime | str | None = ...,
-        group: str | int | None = ...,
+        user: Id | None = ...,
+        key: Id | None = ...,
+        delay: Duration | None = ...,
+        at: Time | None = ...,
+        group: Id | None = ...,
         replace: bool = ...,
         traceparent: str | None = ...,
         tracestate: str | None = ...,
@@ -65,11 +85,11 @@ class Client:
         data: Any,
         *,
         name: str | None = None,
-        user: str | None = None,
-        key: str | None = None,
-        delay: float | None = None,
-        at: datetime | str | None = None,
-        group: str | int | None = None,
+        user: Id | None = None,
+        key: Id | None = None,
+        delay: Duration | None = None,
+        at: Time | None = None,
+        group: Id | None = None,
         replace: bool = False,
         traceparent: str | None = None,
         tracestate: str | None = None,
@@ -80,8 +100,7 @@ class Client:
         Concurrent calls are stored in any order: use `stream` for ordered output that does not wait. For a list of channels, this
         returns a list of receipts, or raises a `RelayError` whose `failed` has the channels that remain.
 
-        A task waits for `delay` seconds, or until `at`, for up to 366 days. `at` is a `datetime` with a time zone, or an RFC 3339 time with
-        an offset.
+        A task waits for `delay`, or until `at`, for up to 366 days. `at` is a `datetime` with a time zone, or text with an offset.
 
         With `replace`, the task takes the place of the last one of its `group`, if that was also added with `replace`, has the same `name`
         and `user`, and has never been leased.
@@ -90,8 +109,12 @@ class Client:
         `traceparent` and `tracestate` reach the worker of a task. They replace the trace context that `instrument` adds.
         """
         message = encode(data, name, user, key, delay, at, group, replace)
+        traceparent = optional(to_text, "traceparent", traceparent)
+        tracestate = optional(to_text, "tracestate", tracestate)
         # The server refuses the names of a list one by one, so that a bad name does not keep the message from the others.
-        destination = check_segment(channel) if isinstance(channel, str) else list(channel)
+        destination = (
+            check_segment(channel) if isinstance(channel, str) or not is_list(channel) else to_list("channels", channel)
+        )
         with tracer().send(destination, name) as span:
             message |= (
                 present({"traceparent": traceparent, "tracestate": tracestate}) if traceparent else span.trace_context()
@@ -102,9 +125,9 @@ class Client:
             span.set_cursor(receipt.cursor)
             return receipt
 
-    async def history(self, channel: str, since: str = "all") -> History:
+    async def history(self, channel: str, since: str | int = "all") -> History:
         """Returns the stored messages from a position, without waiting for new ones."""
-        history = History()
+        history, since = History(), to_id("since", since)
         while True:
             try:
                 page = await self._http.request(
@@ -143,31 +166,31 @@ class Client:
         self, /, name: str, channels: Sequence[str], *, events: Sequence[str] = ("message",), **settings: Any
     ) -> None:
         """Creates a feed unless it exists. It is a durable history, unless `settings` say otherwise."""
-        body = {"pattern": "pub-sub", "durable": True, **settings, "feed": {"channels": channels, "events": events}}
+        feed = {"channels": to_list("channels", channels), "events": to_list("events", events)}
+        body = _setting({"pattern": "pub-sub", "durable": True, **settings, "feed": feed})
         await self._http.request("PUT", channel_path(name), body, needs="data")
 
     async def occupancy(self, feed: str) -> Occupancy:
         """Loads the occupied sources of a feed."""
         return await load_occupancy(self._http, feed)
 
-    async def recheck(self, *, user: str | None = None, channel: str | None = None) -> dict[str, int]:
+    async def recheck(self, *, user: Id | None = None, channel: str | None = None) -> dict[str, int]:
         """Makes wrs ask the backend for these rights again. Returns how many subscriptions were `checked` and `ended`."""
-        response = await self._http.request(
-            "POST", "/rechecks", present({"user": user, "channel": channel}), needs="data"
-        )
+        body = present({"user": optional(to_id, "user", user), "channel": optional(to_text, "channel", channel)})
+        response = await self._http.request("POST", "/rechecks", body, needs="data")
         return dict(response["data"])
 
     async def task(self, queue: str, cursor: str) -> TaskInfo | None:
         """Returns a task, or its record if it has finished in a queue with `keep`. Returns `None` if there is neither."""
         return await load_task(self._http, queue, cursor)
 
-    async def result(self, queue: str, cursor: str, timeout: float | None = None) -> Any:
+    async def result(self, queue: str, cursor: str, timeout: Duration | None = None) -> Any:
         """Waits until a task has succeeded, and returns its result. The queue needs `keep`, and its worker `results=True`.
 
-        Raises `NoResult` as soon as the task is dead, cancelled, replaced or missing, or if its result was omitted. After `timeout` seconds,
+        Raises `NoResult` as soon as the task is dead, cancelled, replaced or missing, or if its result was omitted. After `timeout`,
         this raises `TimeoutError`, and the task continues.
         """
-        return await wait_for_result(self._http, queue, cursor, timeout)
+        return await wait_for_result(self._http, queue, cursor, optional(to_seconds, "timeout", timeout))
 
     async def cancel(self, queue: str, cursor: str) -> bool:
         """Deletes a task, and cancels its handler at the next extension of its lease. Returns false if the task was already gone."""
@@ -179,12 +202,12 @@ class Client:
             return False
         return True
 
-    async def cancel_group(self, queue: str, group: str | int) -> int:
+    async def cancel_group(self, queue: str, group: Id) -> int:
         """Deletes the waiting tasks of a group, and returns their number. Running tasks and dead letters stay."""
         path, count = channel_path(queue, "tasks", "all", "cancel"), 0
         # Cancelling any other task activates a blocked one, which a worker could then lease.
         for state in ("blocked", "delayed", "ready"):
-            query = urlencode({"state": state, "group": group})
+            query = urlencode({"state": state, "group": to_id("group", group)})
             try:
                 count += (await self._http.request("POST", f"{path}?{query}", needs="data"))["data"]["count"]
             except RelayError as error:
@@ -194,12 +217,12 @@ class Client:
                 break
         return count
 
-    async def pause(self, queue: str, seconds: float | None = None) -> None:
+    async def pause(self, queue: str, seconds: Duration | None = None) -> None:
         """Starts no further task of a queue until `resume`, or for `seconds`. Running tasks continue, and tasks can still be added.
 
         This never shortens another pause.
         """
-        body = None if seconds is None else {"for": duration(seconds)}
+        body = None if seconds is None else {"for": duration(to_finite_seconds("seconds", seconds))}
         await self._http.request("POST", channel_path(queue, "pause"), body)
 
     async def resume(self, queue: str) -> None:
@@ -207,10 +230,13 @@ class Client:
         await self._http.request("POST", channel_path(queue, "resume"))
 
     async def schedule(
-        self, name: str, queue: str, cron: str, timezone: str | None = None, data: Any = None
+        self, name: str, queue: str, cron: str, timezone: str | tzinfo | None = None, data: Any = None
     ) -> dict[str, Any]:
         """Creates or replaces a schedule, and returns it. Repeating the call changes nothing. The default `timezone` is UTC."""
-        body = present({"queue": queue, "cron": cron, "timezone": timezone, "data": data})
+        zone = optional(to_zone, "timezone", timezone)
+        body = present(
+            {"queue": to_text("queue", queue), "cron": to_text("cron", cron), "timezone": zone, "data": data}
+        )
         return dict((await self._http.request("PUT", schedule_path(name), body, needs="data"))["data"])
 
     async def unschedule(self, name: str) -> bool:
@@ -236,6 +262,7 @@ class Client:
 
     async def request(self, method: str, path: str, body: Any = None) -> Any:
         """Calls any JSON route, and returns the response's body. After an unknown outcome, only GET and PUT are retried."""
+        method, path = to_text("method", method), to_text("path", path)
         if not path.startswith("/"):
             raise ValueError("The path must start with a slash.")
         if path != "/":

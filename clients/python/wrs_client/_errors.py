@@ -1,14 +1,13 @@
 """The exceptions of the package, and those with which a handler ends an attempt."""
 
-from datetime import datetime, timedelta
 from typing import Literal
 
-from ._due import due_time
 from ._events import TaskInfo
+from ._values import Duration, Time, due_time, is_number, optional, to_error, to_flag, to_seconds
 
 NoResultReason = Literal["dead", "cancelled", "replaced", "missing", "omitted"]
-RetryDelay = float | timedelta | str | None
-"""Seconds, a `timedelta`, or the text of a `Retry-After` header. It is clamped to 0 to 366 days. Anything else fails the attempt."""
+RetryDelay = Duration | None
+"""A duration, or the text of a `Retry-After` header. It is clamped to 0 to 366 days. Anything else fails the attempt."""
 StreamClosedReason = Literal["stopped", "done", "failed", "unknown", "expired"]
 
 
@@ -64,34 +63,41 @@ class NoResult(Exception):
         self.task = task
 
 
+def _checked(delay: RetryDelay) -> RetryDelay:
+    """Text and numbers may come from a provider's response, so only the worker judges them."""
+    if not (delay is None or isinstance(delay, str) or is_number(delay)):
+        to_seconds("delay", delay)
+    return delay
+
+
 class Nack(Exception):
     """Raise it in a handler to fail the attempt. `delay` or `at` replaces the backoff, and `dead` makes the task a dead letter."""
 
     # A subclass need not call `__init__`.
-    at: datetime | str | None = None
+    at: Time | None = None
 
     def __init__(
-        self, error: str = "", *, delay: RetryDelay = None, at: datetime | str | None = None, dead: bool = False
+        self, error: str | BaseException = "", *, delay: RetryDelay = None, at: Time | None = None, dead: bool = False
     ) -> None:
-        super().__init__(error)
-        self.delay = delay
+        super().__init__("" if error is None else to_error("error", error))
+        self.delay = _checked(delay)
         self.at = due_time(at, delay)
-        self.dead = dead
+        self.dead = bool(optional(to_flag, "dead", dead))
 
 
 class Release(Exception):
     """Raise it in a handler to give the task back without using an attempt. It runs again after `delay`, or at the time `at`.
 
     `pause` also pauses the whole queue until then. It needs the right to manage the queue, and fails the attempt without `delay` or `at`.
-    If the server refuses the pause, the worker logs that, and only this task waits.
+    Without that right, the task still waits, the worker stops, and `work` raises a `RelayError` with the status 403.
     """
 
     # A subclass need not call `__init__`.
-    at: datetime | str | None = None
+    at: Time | None = None
     pause = False
 
-    def __init__(self, delay: RetryDelay = None, *, at: datetime | str | None = None, pause: bool = False) -> None:
+    def __init__(self, delay: RetryDelay = None, *, at: Time | None = None, pause: bool = False) -> None:
         super().__init__()
-        self.delay = delay
+        self.delay = _checked(delay)
         self.at = due_time(at, delay)
-        self.pause = pause
+        self.pause = bool(optional(to_flag, "pause", pause))

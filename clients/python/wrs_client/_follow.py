@@ -12,6 +12,7 @@ from ._http import Backoff, Frames, Http, channel_path, log, present
 from ._io import Flag
 from ._responses import warn_of_retry
 from ._segments import check_segment
+from ._values import to_id
 
 # A third of the read timeout, which therefore detects a dead connection.
 HEARTBEAT = "5s"
@@ -23,10 +24,10 @@ STREAM_CLOSED = 4410
 class Follower:
     """One subscription. With `resync`, it adds such an event at the start and after every gap in the channel itself."""
 
-    def __init__(self, http: Http, channel: str, since: str, *, resync: bool = False) -> None:
+    def __init__(self, http: Http, channel: str, since: str | int, *, resync: bool = False) -> None:
         self._http = http
         self._channel = check_segment(channel)
-        self._since = since
+        self._since = to_id("since", since)
         self._resync = resync
         # A feed, which is read with `resync`, is always one channel.
         self._is_wildcard = not resync and "*" in channel
@@ -185,7 +186,7 @@ async def load_occupancy(http: Http, feed: str, *, in_loop: bool = False) -> Occ
 class FeedFollower(Follower):
     """A subscription to a feed, with the occupancy that its events describe."""
 
-    def __init__(self, http: Http, name: str, since: str) -> None:
+    def __init__(self, http: Http, name: str, since: str | int) -> None:
         super().__init__(http, name, since, resync=True)
         self._occupancy: Occupancy = {}
         # The channels whose dictionary of users the application has not seen. Any other is copied before it is changed.

@@ -23,6 +23,7 @@ from ._request_log import logged_only_at_debug
 from ._responses import ForeignLog, ForeignResponse, refusal, unexpected_body, without_secrets
 from ._segments import check_segment
 from ._upload_rate import UploadRate
+from ._values import Duration, is_list, optional, to_seconds, to_text
 
 # The server gives up on its storage and on other nodes after 10 seconds.
 RESPONSE_SECONDS = 15
@@ -80,7 +81,7 @@ class JsonLines(Encoded):
 
 
 def node_urls(url: str | Sequence[str]) -> list[str]:
-    urls = [each.rstrip("/") for each in ([url] if isinstance(url, str) else url)]
+    urls = [to_text("url", each).rstrip("/") for each in (url if is_list(url) else [url])]
     if not urls or not all(each.startswith(("http://", "https://")) for each in urls):
         raise ValueError("Expected one or more URLs that start with http:// or https://.")
     return urls
@@ -89,12 +90,13 @@ def node_urls(url: str | Sequence[str]) -> list[str]:
 class Http:
     """Sends requests to one node, and moves on to the next after a temporary failure."""
 
-    def __init__(self, io: Io, urls: list[str], token: str | None, retry_for: float) -> None:
+    def __init__(self, io: Io, urls: list[str], token: str | None, retry_for: Duration) -> None:
+        token = optional(to_text, "token", token)
         # httpx would retry such a header, and repeat it in its error.
         if token and re.search(r"[^\t -~]", token.strip()):
             raise ValueError("The token can have only printable ASCII characters.")
         self.io = io
-        self.retry_for = retry_for
+        self.retry_for = to_seconds("retry_for", retry_for)
         self.timeout_max = math.inf
         self.publishers = PublisherPool()
         self._urls = urls

@@ -3,13 +3,12 @@
 import base64
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime
 from typing import Any
 
 from ._delivery import Delivery, retry_pending, send_attempt
-from ._due import due_time
 from ._errors import RelayError
 from ._http import Http, duration, present, to_json
+from ._values import Duration, Id, Time, due_time, optional, to_finite_seconds, to_flag, to_id, to_text
 
 CHANNELS_PER_REQUEST = 1000
 
@@ -25,25 +24,25 @@ class Receipt:
 def encode(
     data: Any,
     name: str | None,
-    user: str | None,
-    key: str | None,
-    delay: float | None,
-    at: datetime | str | None,
-    group: str | int | None,
+    user: Id | None,
+    key: Id | None,
+    delay: Duration | None,
+    at: Time | None,
+    group: Id | None,
     replace: bool,
 ) -> dict[str, Any]:
     """A message for `POST /messages`, without its channels."""
     message = present(
         {
-            "name": name,
-            "user": user,
-            "key": key or None,
-            "delay": duration(delay),
+            "name": optional(to_text, "name", name),
+            "user": optional(to_id, "user", user),
+            "key": optional(to_id, "key", key) or None,
+            "delay": duration(optional(to_finite_seconds, "delay", delay)),
             "at": due_time(at, delay),
-            "group": None if group is None else str(group),
+            "group": optional(to_id, "group", group),
         }
     )
-    if replace:
+    if optional(to_flag, "replace", replace):
         message["replace"] = True
     if isinstance(data, bytes | bytearray | memoryview):
         return message | {"type": "binary", "data": base64.b64encode(data).decode()}

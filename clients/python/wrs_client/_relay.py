@@ -11,6 +11,7 @@ from ._http import Http, node_urls
 from ._io_asyncio import AsyncIo
 from ._signals import Stop
 from ._stream_asyncio import AsyncStream
+from ._values import Duration
 from ._work.event_loop import work
 from ._work.options import Options
 
@@ -74,12 +75,12 @@ class AsyncFeed:
 
 
 class AsyncRelay(Client):
-    """A client for the node at `url`, or for a list of nodes. Requests are retried for up to `retry_for` seconds.
+    """A client for the node at `url`, or for a list of nodes. Requests are retried for up to `retry_for`.
 
     Several event loops can use it, at once or one after another.
     """
 
-    def __init__(self, url: str | Sequence[str], token: str | None = None, *, retry_for: float = 30) -> None:
+    def __init__(self, url: str | Sequence[str], token: str | None = None, *, retry_for: Duration = 30) -> None:
         urls = node_urls(url)
         self._connections = Connections(urls)
         self._io = AsyncIo(self._connections)
@@ -98,7 +99,12 @@ class AsyncRelay(Client):
         await self._io.close()
 
     def stream(
-        self, channel: str, *, task: Task | None = None, interval: float | None = None, last_attempt: bool | None = None
+        self,
+        channel: str,
+        *,
+        task: Task | None = None,
+        interval: Duration | None = None,
+        last_attempt: bool | None = None,
     ) -> AsyncStream:
         """A writer for a closable channel. Pass the `task` that it belongs to, so that a failed attempt leaves it open for the next.
 
@@ -106,11 +112,11 @@ class AsyncRelay(Client):
         """
         return AsyncStream(self._http, channel, task, interval, last_attempt)
 
-    def follow(self, channel: str, *, since: str = "now") -> AsyncSubscription:
+    def follow(self, channel: str, *, since: str | int = "now") -> AsyncSubscription:
         """Yields the events of a channel or a wildcard. After a lost connection, it resumes or reports a gap."""
         return AsyncSubscription(Follower(self._http, channel, since))
 
-    def follow_feed(self, name: str, *, since: str = "all") -> AsyncFeed:
+    def follow_feed(self, name: str, *, since: str | int = "all") -> AsyncFeed:
         """Like `follow`, and keeps the `occupancy` of the result current."""
         return AsyncFeed(FeedFollower(self._http, name, since))
 
@@ -120,10 +126,10 @@ class AsyncRelay(Client):
         handler: Callable[[Task], Awaitable[object]],
         *,
         concurrency: int = 1,
-        lease: float | None = None,
+        lease: Duration | None = None,
         stop: Stop | None = None,
-        time_limit: float | None = None,
-        stop_timeout: float | None = None,
+        time_limit: Duration | None = None,
+        stop_timeout: Duration | None = None,
         results: bool = False,
     ) -> None:
         """Calls `handler` for each task. The task is acknowledged if it returns, and the attempt fails if it raises.
@@ -131,7 +137,7 @@ class AsyncRelay(Client):
         Once the event `stop` is set, or without one at SIGINT or SIGTERM, this lets running handlers finish and returns. If it is
         cancelled, it cancels them and gives their tasks back. `lease` replaces the queue's setting.
 
-        A handler is cancelled `time_limit` seconds after its start, which fails the attempt, or `stop_timeout` seconds after a stop, which
+        A handler is cancelled `time_limit` after its start, which fails the attempt, or `stop_timeout` after a stop, which
         gives the task back. If it still runs 10 seconds later, the other handlers finish, and this raises `RuntimeError`.
         After 10 more seconds the process exits, unless the program has its own signal handler.
 

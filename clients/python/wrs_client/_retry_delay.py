@@ -1,14 +1,13 @@
 """Reads the `delay` of a `Nack` or a `Release`. clients/retry-delays.json has the cases, which the npm package shares."""
 
 import math
-import numbers
 import re
 import time
-from datetime import UTC, timedelta
-from decimal import Decimal
+from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 
 from ._errors import Release
+from ._values import to_seconds
 
 # The server's limit.
 SECONDS_MAX = 366 * 86400
@@ -22,9 +21,9 @@ def retry_delay(delay: object) -> float | None:
         return None
     try:
         seconds = _seconds(delay)
-    except ValueError:
+    except TypeError, ValueError:
         return math.nan
-    return seconds if math.isnan(seconds) else min(max(seconds, 0), SECONDS_MAX)
+    return min(max(seconds, 0), SECONDS_MAX)
 
 
 def is_release(error: object) -> bool:
@@ -35,18 +34,20 @@ def is_release(error: object) -> bool:
     return (error.at is not None or not error.pause) if seconds is None else not math.isnan(seconds)
 
 
+def is_too_late(at: str) -> bool:
+    """Whether a time is certainly beyond the server's range."""
+    try:
+        due = datetime.fromisoformat(at.upper())
+    except ValueError:
+        return False
+    return due.tzinfo is not None and due.timestamp() - time.time() > SECONDS_MAX
+
+
 def _seconds(delay: object) -> float:
-    if isinstance(delay, timedelta):
-        return delay.total_seconds()
-    if isinstance(delay, numbers.Real | Decimal) and not isinstance(delay, bool):
-        try:
-            return float(delay)
-        except OverflowError:
-            return -math.inf if delay < 0 else math.inf
     text = delay.strip() if isinstance(delay, str) else ""
     if re.fullmatch(r"\d+(\.\d+)?", text, re.ASCII):
         return float(text)
     if not HTTP_DATE.fullmatch(text):
-        return math.nan
+        return to_seconds("delay", delay)
     date = parsedate_to_datetime(text)
     return date.replace(tzinfo=date.tzinfo or UTC).timestamp() - time.time()

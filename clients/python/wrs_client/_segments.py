@@ -5,9 +5,9 @@ Percent-encoding is not enough, because URL parsers resolve dots, and some proxi
 
 import json
 import re
-from uuid import UUID
 
 from ._errors import RelayError
+from ._values import Id, to_id
 
 # What separates the parts of a URL or of a list of channels, and control characters. No name, id or cursor has them.
 NOT_ONE_SEGMENT = re.compile(r"^\.{0,2}\Z|[/\\%?#,;\x00-\x1f\x7f-\x9f]")
@@ -28,14 +28,17 @@ class BadName(RelayError, ValueError):
         super().__init__(message, 400, "bad-name")
 
 
-def segment(id: str | int | UUID) -> str:
+def segment(id: Id) -> str:
     """Returns an id as one segment of a channel name, or as a group: `org:user` becomes `org!3Auser`.
 
     Different ids have different segments. Raises `ValueError` if the result exceeds 198 bytes, or unless the id is an integer, a
     `UUID` or a non-empty string of valid Unicode.
     """
-    text = str(id) if type(id) is int or isinstance(id, UUID) else id
-    if not isinstance(text, str) or not re.fullmatch(r"[^\ud800-\udfff]+", text):
+    try:
+        text = to_id("An id", id)
+    except TypeError as error:
+        raise BadName(str(error)) from None
+    if not re.fullmatch(r"[^\ud800-\udfff]+", text):
         raise BadName("An id must be an integer, a UUID, or a non-empty string of valid Unicode.")
     escaped = NEEDS_ESCAPE.sub(lambda byte: b"!%02X" % byte[0][0], text.encode())
     if len(escaped) > SEGMENT_LENGTH_MAX:

@@ -9,6 +9,8 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import Any, Protocol
 
+from ._values import refusal
+
 NUMBERS = (signal.SIGINT, signal.SIGTERM)
 # `npm start`, `uv run` and `timeout` pass on a signal that their whole process group has received, so it arrives twice.
 REPEAT_SECONDS = 0.5
@@ -58,6 +60,8 @@ class Signals:
     @contextlib.contextmanager
     def unless(self, stop: Stop | None) -> Iterator[Stop]:
         if stop is not None:
+            if not hasattr(stop, "is_set"):
+                raise refusal("stop", "a threading.Event or an asyncio.Event", stop)
             yield stop
             return
         if threading.current_thread() is not threading.main_thread():

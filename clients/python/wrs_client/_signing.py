@@ -10,6 +10,7 @@ from typing import Any, Protocol
 
 from ._events import Event, Task, parse_event, parse_task
 from ._http import present
+from ._values import Duration, Id, optional, to_fields, to_finite_seconds, to_id, to_list
 
 CLOCK_TOLERANCE_SECONDS = 300
 
@@ -34,15 +35,15 @@ class AuthorizeRequest:
 
     def grant(self, channels: Iterable[str], may: Sequence[str] = ("receive", "send")) -> dict[str, Any]:
         """The body of a response that grants `may` on `channels`, and refuses all others."""
-        allowed = set(channels)
-        return {"may": {channel: may for channel in self.channels if channel in allowed}}
+        allowed, rights = set(to_list("channels", channels)), to_list("may", may)
+        return {"may": {channel: rights for channel in self.channels if channel in allowed}}
 
 
 def sign_token(
     secret: str,
-    user: str,
+    user: Id,
     *,
-    ttl: float = 300,
+    ttl: Duration = 300,
     receive: Sequence[str] | None = None,
     send: Sequence[str] | None = None,
     info: Any = None,
@@ -52,8 +53,15 @@ def sign_token(
     if not secret:
         raise ValueError("The secret is empty.")
     now = int(time.time())
-    rights = present({"receive": receive, "send": send, "info": info})
-    payload: dict[str, Any] = {"sub": user, "iat": now, "exp": now + round(ttl), **(claims or {})}
+    rights = present(
+        {"receive": optional(to_list, "receive", receive), "send": optional(to_list, "send", send), "info": info}
+    )
+    payload: dict[str, Any] = {
+        "sub": to_id("user", user),
+        "iat": now,
+        "exp": now + round(to_finite_seconds("ttl", ttl)),
+        **(optional(to_fields, "claims", claims) or {}),
+    }
     if rights:
         # A token without a list gets all that the rules allow, so `claims` must not replace one.
         in_claims = payload.get("wrs") or {}

@@ -20,6 +20,7 @@ from ._segments import check_segment
 from ._stream_channel import StreamChannel
 from ._stream_outbox import StreamOutbox
 from ._stream_sender import HEARTBEAT_SECONDS, StreamSender
+from ._values import Duration, optional, refusal, to_flag, to_seconds
 
 # A chain of causes can be a cycle.
 CAUSES_MAX = 8
@@ -179,12 +180,14 @@ class Writer:
     """The methods of a stream inside its `with` block. They do not wait, and any thread can call them."""
 
     def __init__(
-        self, http: Http, channel: str, task: Task | None, interval: float | None, last_attempt: bool | None = None
+        self, http: Http, channel: str, task: Task | None, interval: Duration | None, last_attempt: bool | None = None
     ) -> None:
+        interval = optional(to_seconds, "interval", interval)
         if interval is not None and not 0 <= interval <= HEARTBEAT_SECONDS:
             raise ValueError(f"interval must be from 0 to {HEARTBEAT_SECONDS} seconds.")
-        if last_attempt is not None and not isinstance(last_attempt, bool):
-            raise TypeError("last_attempt must be True or False.")
+        last_attempt = optional(to_flag, "last_attempt", last_attempt)
+        if task is not None and not hasattr(task, "cancelled"):
+            raise refusal("task", "a task of wrs. For a job of another queue, pass last_attempt", task)
         self.result: Any = None
         """The JSON value that readers get when the block ends."""
         self.error: Any = None

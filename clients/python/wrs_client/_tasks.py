@@ -41,8 +41,7 @@ async def load_task(
 
 
 async def wait_for_result(http: Http, queue: str, cursor: str, timeout: float | None) -> Any:
-    # This comparison also refuses NaN.
-    if timeout is not None and not timeout >= 0:
+    if timeout is not None and timeout < 0:
         raise ValueError("timeout must be at least 0 seconds.")
     deadline = math.inf if timeout is None else time.monotonic() + timeout
     pause = POLL_SECONDS_MIN

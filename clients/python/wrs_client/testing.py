@@ -16,6 +16,7 @@ from typing import IO, Any, Self, cast
 
 from ._blocking import Relay
 from ._signing import sign_token
+from ._values import Duration, Id, refusal, to_finite_seconds
 
 __all__ = ["Server", "ServerError"]
 
@@ -38,6 +39,8 @@ class Server:
     """A client with the API token."""
 
     def __init__(self, config: str | os.PathLike[str] | None = None) -> None:
+        if not isinstance(config, str | os.PathLike | None):
+            raise refusal("config", "a path", config)
         # The secrets are made here rather than by the server, because callers may use them before `start`.
         self.api_token = secrets.token_hex(32)
         self.jwt_secret = secrets.token_hex(32)
@@ -75,11 +78,12 @@ class Server:
             self._process.kill()
             self._cleanup.close()
 
-    def restart(self, *, downtime: float = 0) -> None:
-        """Kills the server as a crash would, and starts it again after `downtime` seconds, with the same address and data."""
+    def restart(self, *, downtime: Duration = 0) -> None:
+        """Kills the server as a crash would, and starts it again after `downtime`, with the same address and data."""
+        seconds = to_finite_seconds("downtime", downtime)
         if self._process:
             self._process.kill()
-        time.sleep(downtime)
+        time.sleep(seconds)
         self._launch(["--dir", self._directory])
 
     def reset(self) -> None:
@@ -88,9 +92,9 @@ class Server:
 
     def token(
         self,
-        user: str,
+        user: Id,
         *,
-        ttl: float = 300,
+        ttl: Duration = 300,
         receive: Sequence[str] | None = None,
         send: Sequence[str] | None = None,
         info: Any = None,

@@ -5,10 +5,10 @@ import os
 import socket
 from annotationlib import Format
 from collections.abc import Callable
-from dataclasses import dataclass, field
 
 from .._events import Task
 from .._segments import check_segment
+from .._values import optional, to_count, to_finite_seconds, to_flag, to_seconds
 
 Handler = Callable[[Task], object]
 
@@ -24,30 +24,33 @@ def _worker_name() -> str:
     )
 
 
-@dataclass(frozen=True)
 class Options:
-    queue: str
-    concurrency: int
-    lease: float | None
-    time_limit: float | None
-    stop_timeout: float | None
-    results: bool
-    processes: int | None = None
-    max_tasks_per_process: int | None = None
-    worker: str = field(default_factory=_worker_name)
+    """Durations are in seconds."""
 
-    def __post_init__(self) -> None:
-        check_segment(self.queue)
-        if self.concurrency < 1:
-            raise ValueError("concurrency must be at least 1.")
-        # These comparisons also refuse NaN.
-        if self.time_limit is not None and not self.time_limit > 0:
+    def __init__(
+        self,
+        queue: str,
+        concurrency: object,
+        lease: object,
+        time_limit: object,
+        stop_timeout: object,
+        results: object,
+        processes: object = None,
+        max_tasks_per_process: object = None,
+    ) -> None:
+        self.queue = check_segment(queue)
+        self.concurrency = to_count("concurrency", concurrency)
+        self.lease = optional(to_finite_seconds, "lease", lease)
+        self.time_limit = optional(to_seconds, "time_limit", time_limit)
+        self.stop_timeout = optional(to_seconds, "stop_timeout", stop_timeout)
+        self.results = bool(optional(to_flag, "results", results))
+        self.processes = optional(to_count, "processes", processes)
+        self.max_tasks_per_process = optional(to_count, "max_tasks_per_process", max_tasks_per_process)
+        self.worker = _worker_name()
+        if self.time_limit is not None and self.time_limit <= 0:
             raise ValueError("time_limit must be more than 0 seconds.")
-        if self.stop_timeout is not None and not self.stop_timeout >= 0:
+        if self.stop_timeout is not None and self.stop_timeout < 0:
             raise ValueError("stop_timeout must be at least 0 seconds.")
-        for name, count in ("processes", self.processes), ("max_tasks_per_process", self.max_tasks_per_process):
-            if count is not None and (not isinstance(count, int) or count < 1):
-                raise ValueError(f"{name} must be a whole number of at least 1.")
         if self.processes is None and self.max_tasks_per_process is not None:
             raise ValueError("max_tasks_per_process needs processes.")
         if self.processes is not None and self.concurrency not in (1, self.processes):

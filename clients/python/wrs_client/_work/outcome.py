@@ -6,12 +6,12 @@ import reprlib
 from typing import Literal, NamedTuple
 
 from .._cancellation import Cancellation
-from .._due import due_time, seconds_until
 from .._errors import Nack, Release
 from .._events import Task
 from .._http import duration, log
-from .._retry_delay import SECONDS_MAX, is_release, retry_delay
+from .._retry_delay import SECONDS_MAX, is_release, is_too_late, retry_delay
 from .._tracing import Span
+from .._values import due_time
 from . import frameworks
 from .caller_session import UnsavedChanges
 from .failure import error_text, stack_text, task_label
@@ -92,10 +92,10 @@ def _record_failure(task: Task, cancellation: Cancellation, error: BaseException
         return Outcome("nack", error_text(error), stack_text(error))
     seconds, fault = retry_delay(error.delay), ""
     at = due_time(error.at, error.delay)
-    if at and seconds_until(at) > SECONDS_MAX:
+    if at and is_too_late(at):
         at, seconds = None, SECONDS_MAX
     if seconds is not None and math.isnan(seconds):
-        seconds, fault = None, f"The delay {reprlib.repr(error.delay)} is neither seconds nor an HTTP date."
+        seconds, fault = None, f"The delay {reprlib.repr(error.delay)} is neither a duration nor an HTTP date."
     elif isinstance(error, Release) and not is_release(error):
         fault = "A Release with pause needs a delay or at."
     if fault:

@@ -8,6 +8,7 @@ from .._endpoint import Endpoint
 from .._errors import RelayError
 from .._http import Encoded, Http, channel_path, duration, log, present, to_json
 from .._io_blocking import run
+from .failure import error_text
 from .outcome import ACK_WITHOUT_RESULT, Outcome
 
 # A request for tasks is not abandoned, because a lost response costs an attempt. So this is how long an idle worker takes to stop.
@@ -86,7 +87,7 @@ class Requests:
         return sent_at + seconds
 
     def settle(self, lease: str, cursor: str | None, outcome: Outcome, retry_since: float) -> None:
-        """Sends an ack, a nack or a release on the lease's own route, and logs a failure."""
+        """Sends an ack, a nack or a release on the lease's own route, and logs a failure. Only a refused pause raises."""
         try:
             run(self._http.retry(lambda: self._report(lease, outcome), since=retry_since))
         except RelayError as error:
@@ -96,7 +97,13 @@ class Requests:
                 self.settle(lease, cursor, ACK_WITHOUT_RESULT, retry_since)
             elif outcome.pause and error.status == 403:
                 self.settle(lease, cursor, outcome._replace(pause=False), retry_since)
-                log.error("Task %s is given back, but its queue is not paused: %s", cursor, error)
+                # The next tasks would reach the service that the pause was meant to protect.
+                text = f"The worker has stopped, because it may not pause {self._queue}: {error}"
+                raise RelayError(text, error.status, error.code) from None
+            elif outcome.at and error.status == 400:
+                log.error("The attempt at task %s fails, because the server has refused its time: %s", cursor, error)
+                failure = outcome._replace(kind="nack", at=None, pause=False, error=outcome.error or error_text(error))
+                self.settle(lease, cursor, failure, retry_since)
             elif outcome.stack and error.status == 413:
                 log.warning("The stack of task %s is too large for the server, and is left out.", cursor)
                 self.settle(lease, cursor, outcome._replace(stack=None), retry_since)
