@@ -62,6 +62,7 @@ const OPTIONS = {
   },
   result: { timeout: seconds },
   resume: {},
+  drain: { delayed: toFlag },
   schedule: { timezone: text, data: json },
   // A token without a list gets all that the rules allow, so `null` must not drop one.
   signToken: { ttl: toFiniteSeconds, receive: toList, send: toList, info: json, claims: optional(toFields) },

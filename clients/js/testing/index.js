@@ -9,6 +9,7 @@ import { startTimer } from '../backend/clock.js';
 import { Relay, signToken } from '../backend/index.js';
 import { isPlainObject, optional, toText } from '../backend/values.js';
 import { kindOf } from '../src/json.js';
+import { drain } from './drain.js';
 
 /** @import { Server, ServerOptions } from './types.js' */
 /** @typedef {{ url: string, apiToken: string, jwtSecret: string, authorizeSecret: string, dir: string }} Announcement */
@@ -116,6 +117,7 @@ export async function startServer(options = {}) {
       return server.log;
     },
     token: (user, tokenOptions) => signToken(jwtSecret, user, tokenOptions),
+    drain: (queue, handler, drainOptions) => drain(relay, queue, handler, drainOptions),
     reset: async () => {
       await relay.request('DELETE', '/reset');
     },

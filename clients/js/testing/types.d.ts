@@ -1,5 +1,5 @@
 // Types of `wrs-client/testing`, which runs a real server for tests and development.
-import type { Id, Relay, TokenOptions } from '../backend/types.js';
+import type { Id, Relay, Task, TokenOptions } from '../backend/types.js';
 
 export interface Server {
   readonly url: string;
@@ -13,6 +13,12 @@ export interface Server {
   readonly log: string;
   /** Signs a user's token. */
   token(user: Id, options?: TokenOptions): string;
+  /**
+   * Runs the ready tasks and those that they add, one at a time, and resolves to the number of attempts. If the handler throws, its attempt
+   * fails as in a worker, and this rejects with the same error. With `delayed`, the tasks that wait for a time or a retry run too, in the
+   * order of their times.
+   */
+  drain(queue: string, handler: (task: Task) => unknown, options?: { delayed?: boolean }): Promise<number>;
   /** Deletes all channels, lifts all revocations, and forgets cached rights. */
   reset(): Promise<void>;
   /** Kills the server as a crash would, and starts it again with the same address and data. */

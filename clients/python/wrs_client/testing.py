@@ -1,6 +1,9 @@
 """A real wrs server for tests and development. It runs `wrs test-server`."""
 
+import asyncio
 import base64
+import contextvars
+import inspect
 import json
 import os
 import secrets
@@ -10,13 +13,16 @@ import sysconfig
 import tempfile
 import threading
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, closing
 from typing import IO, Any, Self, cast
 
 from ._blocking import Relay
+from ._events import Task
 from ._signing import sign_token
-from ._values import Duration, Id, refusal, to_finite_seconds
+from ._values import Duration, Id, refusal, to_finite_seconds, to_flag
+from ._work.drain import drain
+from ._work.options import check_handler
 
 __all__ = ["Server", "ServerError"]
 
@@ -89,6 +95,21 @@ class Server:
     def reset(self) -> None:
         """Deletes all channels, lifts all revocations, and forgets cached rights."""
         self.relay.request("DELETE", "/reset")
+
+    def drain(self, queue: str, handler: Callable[[Task], object], *, delayed: bool = False) -> int:
+        """Runs the ready tasks and those that they add, one at a time in this thread, and returns the number of attempts.
+
+        If the handler raises, its attempt fails as in a worker, and this raises the same exception. With `delayed`, the tasks that wait
+        for a time or a retry run too, in the order of their times. An async handler gets an event loop of its own.
+        """
+        check_handler(handler)
+        with closing(asyncio.Runner(loop_factory=asyncio.new_event_loop)) as loop:
+
+            def handle(task: Task) -> object:
+                result = handler(task)
+                return loop.run(result, context=contextvars.copy_context()) if inspect.iscoroutine(result) else result
+
+            return drain(self.relay, queue, handle, delayed=to_flag("delayed", delayed))
 
     def token(
         self,

@@ -301,7 +301,7 @@ def test_run_tasks_follows_a_chain_up_to_its_limit(server, monkeypatch):
 
 
 def test_run_tasks_reports_a_task_that_is_held_back(server, monkeypatch):
-    monkeypatch.setattr("wrs_client.django.testing.WAIT", "100ms")
+    monkeypatch.setattr("wrs_client._work.drain.WAIT", "100ms")
     count_down.enqueue(2)
     server.relay.request("PATCH", "/channels/jobs:default", {"queue": {"rate": "1/1h"}})
     with pytest.raises(RuntimeError, match="rate"):

@@ -1,9 +1,7 @@
 """Runs Django's tasks in a test, against a private wrs."""
 
 import contextlib
-import contextvars
 import os
-import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -12,12 +10,8 @@ from django.tasks import task_backends
 from django.test import override_settings
 from django.test.utils import TestContextDecorator
 
-from .._cancellation import Cancellation
-from .._events import Task, parse_task
-from .._http import channel_path, duration
-from .._retry_delay import is_release
-from .._work.requests import Requests
-from .._work.threads import call_handler
+from .._http import channel_path
+from .._work.drain import ATTEMPTS_MAX, delayed_tasks, run_next
 from ..testing import Server
 from ._backend import Backend, get_backend
 from ._handler import Handler
@@ -26,14 +20,6 @@ from ._transactions import start_held_tasks
 
 __all__ = ["run_tasks", "task_server"]
 
-# A task that always enqueues another must not hang the test.
-ATTEMPTS_MAX = 1000
-# Nothing extends a lease here, and a task can wait in a debugger.
-LEASE = "12h"
-# How long a ready task may be held back, for example by its queue's `rate`.
-WAIT = "10s"
-# It replaces the backoff, or the task's own time and pause, so that the speed of a test does not decide whether a retry runs.
-RETRY_DELAY = duration(86400)
 WORKER = "run_tasks"
 
 _server_urls: list[str] = []
@@ -108,7 +94,8 @@ def run_tasks(*, deferred: bool = False, backend: str = "default") -> int:
     while channels := _channels_with(chosen, "ready"):
         if count == ATTEMPTS_MAX:
             raise RuntimeError(f"Tasks are still ready after {ATTEMPTS_MAX} have run. Does one enqueue itself?")
-        _run_next(chosen, channels[0])
+        handler = Handler(chosen.alias, channels[0].removeprefix(CHANNEL_PREFIX))
+        run_next(chosen.relay, channels[0], handler, WORKER, keeps_time=False)
         count += 1
     return count
 
@@ -125,33 +112,5 @@ def _channels_with(backend: Backend, state: str) -> list[str]:
 
 
 def _end_delays(backend: Backend, channel: str) -> None:
-    while page := backend.relay.request("GET", f"{channel_path(channel, 'tasks')}?state=delayed")["data"]:
-        for task in page:
-            backend.relay.request("POST", channel_path(channel, "tasks", task["cursor"], "run"))
-
-
-def _run_next(backend: Backend, channel: str) -> None:
-    leased = backend.relay.request(
-        "POST", f"{channel_path(channel, 'leases')}?worker={WORKER}", {"for": LEASE, "wait": WAIT}
-    )["data"]
-    if not leased:
-        raise RuntimeError(
-            f"{channel} has a ready task, but has not leased it within {WAIT}. Check the queue's rate and concurrency."
-        )
-    cancellation = Cancellation()
-    task = parse_task(leased[0], queue=channel, worker=WORKER, cancelled=cancellation)
-    raised: list[BaseException] = []
-
-    def handle(task: Task) -> Any:
-        try:
-            return Handler(backend.alias, channel.removeprefix(CHANNEL_PREFIX))(task)
-        except BaseException as error:
-            raised.append(error)
-            raise
-
-    outcome = contextvars.copy_context().run(call_handler, handle, task, cancellation, stores_result=True)
-    if outcome.kind != "ack" and not outcome.dead:
-        outcome = outcome._replace(delay=RETRY_DELAY, at=None, pause=False)
-    Requests(backend.relay._http, channel, WORKER).settle(leased[0]["lease"], task.cursor, outcome, time.monotonic())
-    if raised and not is_release(raised[0]):
-        raise raised[0]
+    for task in list(delayed_tasks(backend.relay, channel)):
+        backend.relay.request("POST", channel_path(channel, "tasks", task["cursor"], "run"))
