@@ -225,3 +225,5 @@ def test_validated_messages(stack, binary, project):
     assert statuses == [403, 422, 200, 200, 200]
     assert [value for key, value in receive(ada).items() if key in ("data", "user")] == ["hello", "bob"]
     eventually(lambda: reader.archived() == [f"{ROOM} bob hello", f"{ROOM} ada hi"], reader.archived)
+    accented = reader.call("POST", reader.backend, f"/say/{ROOM}?user=ada", json={"id": "é:1", "text": "hi"})
+    assert accented.status_code == 200, "the parts of a key are escaped"
