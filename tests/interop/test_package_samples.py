@@ -209,3 +209,5 @@ def validate_messages(reader, program, route):
     assert statuses == [403, 422, 200, 200, 200]
     assert [value for key, value in receive(ada).items() if key in ("data", "user")] == ["hello", "bob"]
     eventually(lambda: reader.archived()[2:] == [f"{ROOM} bob hello", f"{ROOM} ada hi"], reader.archived)
+    accented = reader.call("POST", reader.backend_port, f"/say/{ROOM}?user=ada", json={"id": "é:1", "text": "hi"})
+    assert accented.status_code == 200, "the parts of a key are escaped"

@@ -1,4 +1,4 @@
-"""`at`, pauses that end, full groups and schedules, also with servers that refuse or ignore them."""
+"""`at`, pauses that end, full groups and schedules, also with servers that refuse them."""
 
 import asyncio
 import json
@@ -80,8 +80,6 @@ def test_a_repeated_publish_confirms_its_time(wrs: Server) -> None:
     "options",
     [
         {"at": datetime(2030, 1, 1)},
-        {"at": "2030-01-01T00:00:00"},
-        {"at": "2030-02-30T00:00:00Z"},
         {"at": ""},
         {"at": 1893456000},
         {"at": after(60).date()},
@@ -91,8 +89,28 @@ def test_a_repeated_publish_confirms_its_time(wrs: Server) -> None:
 def test_an_unclear_time_is_refused_before_it_is_sent(wrs: Server, options: dict[str, Any]) -> None:
     with respx.mock:
         for use in (Release, Nack, lambda **given: wrs.relay.publish("jobs:any", "data", **given)):
-            with pytest.raises(ValueError, match="at must be|not both|day"):
+            with pytest.raises((TypeError, ValueError), match="at must be|not both"):
                 use(**options)
+
+
+def test_the_server_judges_a_time_as_text(wrs: Server) -> None:
+    queue, at = unique("jobs"), after(DAY).astimezone(UTC)
+    cursor = wrs.relay.publish(queue, "data", at=f"{at:%Y-%m-%d %H:%M:%S}+00").cursor
+    assert wrs.relay.task(queue, cursor).due == at.timestamp() * 1000
+    with pytest.raises(RelayError, match='"at" is'):
+        wrs.relay.publish(queue, "data", at=f"{at:%Y-%m-%d %H:%M:%S}")
+
+
+@pytest.mark.parametrize("at", ["2099-01-01T00:00:00", "2020-02-30T00:00:00Z"])
+def test_a_time_that_the_server_refuses_fails_the_attempt(
+    wrs: Server, caplog: pytest.LogCaptureFixture, at: str
+) -> None:
+    for error, reason in [(Release(at=at, pause=True), '"at" is'), (Nack("busy", at=at), "busy")]:
+        queue = unique("once")
+        cursor = wrs.relay.publish(queue, "data").cursor
+        wrs.relay.work(queue, **raising(error))
+        assert (tasks(wrs, queue), reason in wrs.relay.task(queue, cursor).error) == ([("dead", 1)], True)
+    assert caplog.text.count("has refused its time") == 2
 
 
 @both_clients
@@ -151,18 +169,20 @@ def test_a_schedule_is_created_replaced_and_deleted(wrs: Server, kind: Kind) -> 
 
 
 @both_clients
-def test_a_server_that_ignores_an_option_causes_an_error(wrs: Server, kind: Kind) -> None:
+def test_a_404_of_a_proxy_does_not_say_that_a_schedule_is_gone(wrs: Server, kind: Kind) -> None:
     with respx.mock:
-        respx.post(path="/messages").respond(json=SUCCESS | {"data": [{"status": 200, "cursor": "a-1"}]})
-        respx.post(path="/channels/jobs:a/pause").respond(json=SUCCESS)
         respx.delete().respond(404)
-        with pytest.raises(RelayError, match="ignored `at`") as publish:
-            call(kind, wrs, "publish", "jobs:a", "data", at=after(60))
-        with pytest.raises(RelayError, match="paused until you resume it") as pause:
-            call(kind, wrs, "pause", "jobs:a", 60)
         with pytest.raises(RelayError):
             call(kind, wrs, "unschedule", "digest")
-    assert {(each.value.status, each.value.is_uncertain) for each in (publish, pause)} == {(501, True)}
+
+
+def test_a_channel_that_is_no_queue_refuses_the_options_of_a_task(wrs: Server) -> None:
+    room = unique("room")
+    wrs.relay.publish(room, "plain")
+    for options in [{"at": after(60)}, {"delay": 5}, {"group": "a"}, {"group": "a", "replace": True}]:
+        with pytest.raises(RelayError, match="queue"):
+            wrs.relay.publish(room, "task", **options)
+    assert len(wrs.relay.history(room)) == 1
 
 
 @both_clients
@@ -212,15 +232,20 @@ def test_a_pause_without_a_time_fails_the_attempt(wrs: Server, caplog: pytest.Lo
     assert (tasks(wrs, queue), "needs a delay or at" in caplog.text) == ([("dead", 1)], True)
 
 
-def test_a_worker_that_may_not_pause_still_releases_its_task(wrs: Server, caplog: pytest.LogCaptureFixture) -> None:
+@both_clients
+def test_a_worker_that_may_not_pause_releases_its_task_and_raises(wrs: Server, kind: Kind) -> None:
     queue, at = unique("jobs"), after(600)
-    cursor = wrs.relay.publish(queue, "data").cursor
+    cursor, _ = (wrs.relay.publish(queue, "data").cursor for _ in range(2))
     token = wrs.relay.request("POST", f"/channels/{queue}/tokens", {"may": ["receive"]})["token"]
-    with Relay(wrs.url, token) as relay:
-        relay.work(queue, lease=600, **raising(Release(at=at, pause=True)))
-    task = wrs.relay.task(queue, cursor)
-    assert (task.due, task.attempts, channel(wrs, queue)["paused"]) == (at.timestamp() * 1000, 0, False)
-    assert "its queue is not paused" in caplog.text
+
+    def handle(_: Task) -> None:
+        raise Release(at=at, pause=True)
+
+    with pytest.raises(RelayError, match="may not pause") as raised:
+        returned = kind(wrs.url, token).work(queue, handle, lease=600)
+        asyncio.run(returned)
+    assert (raised.value.status, wrs.relay.task(queue, cursor).due) == (403, at.timestamp() * 1000)
+    assert (tasks(wrs, queue), channel(wrs, queue)["paused"]) == ([("ready", 0), ("delayed", 0)], False)
 
 
 def refusal(status: int, code: str) -> httpx.Response:
@@ -234,43 +259,11 @@ def route() -> Iterator[respx.Route]:
         yield respx.post()
 
 
-def release(wrs: Server, route: respx.Route, times: int = 1) -> list[set[str]]:
-    """Reports a release with both options, and returns the fields of each request."""
-    requests = Requests(wrs.relay._http, "jobs:a", "worker")
-    for _ in range(times):
-        requests.settle("lease", "a-1", Outcome("release", at=after(600).isoformat(), pause=True), time.monotonic())
-    bodies = [json.loads(each.request.content) for each in route.calls]
-    assert all(580_000 < int(body["delay"].removesuffix("ms")) <= 600_000 for body in bodies if "delay" in body)
-    return [set(body) for body in bodies]
-
-
-def test_a_cluster_that_is_not_upgraded_gets_a_delay(
-    wrs: Server, route: respx.Route, caplog: pytest.LogCaptureFixture
-) -> None:
-    route.side_effect = [refusal(503, "unavailable"), refusal(503, "unavailable"), httpx.Response(200, json=SUCCESS)]
-    assert release(wrs, route) == [{"at", "pause"}, {"at"}, {"delay"}]
-    assert ("is not paused" in caplog.text, "instead of `at`" in caplog.text) == (True, True)
-
-
-def test_a_server_with_the_old_limit_gets_its_longest_delay(
-    wrs: Server, route: respx.Route, caplog: pytest.LogCaptureFixture
-) -> None:
-    route.side_effect = [refusal(400, "malformed"), httpx.Response(200, json=SUCCESS)]
-    outcome = Outcome("release", delay=f"{40 * DAY}000ms")
-    Requests(wrs.relay._http, "jobs:a", "worker").settle("lease", "a-1", outcome, time.monotonic())
-    assert json.loads(route.calls.last.request.content) == {"delay": f"{30 * DAY}000ms"}
-    assert "for only 30 days" in caplog.text
-
-
-@pytest.mark.parametrize("failure", [refusal(503, "storage-unavailable"), httpx.Response(503)])
+@pytest.mark.parametrize(
+    "failure", [refusal(503, "unavailable"), refusal(503, "storage-unavailable"), httpx.Response(503)]
+)
 def test_an_outage_does_not_drop_the_options(wrs: Server, route: respx.Route, failure: httpx.Response) -> None:
-    route.side_effect = [failure, httpx.Response(200, json=SUCCESS | {"data": {"at": 1, "pause": True}})]
-    assert release(wrs, route) == [{"at", "pause"}] * 2
-
-
-def test_a_server_that_has_ignored_at_gets_delays(
-    wrs: Server, route: respx.Route, caplog: pytest.LogCaptureFixture
-) -> None:
-    route.respond(json=SUCCESS)
-    assert release(wrs, route, times=2) == [{"at", "pause"}, {"delay", "pause"}]
-    assert (caplog.text.count("may run early"), caplog.text.count("is not paused")) == (1, 2)
+    route.side_effect = [failure, httpx.Response(200, json=SUCCESS)]
+    outcome = Outcome("release", at=after(600).isoformat(), pause=True)
+    Requests(wrs.relay._http, "jobs:a", "worker").settle("lease", "a-1", outcome, time.monotonic())
+    assert [set(json.loads(each.request.content)) for each in route.calls] == [{"at", "pause"}] * 2

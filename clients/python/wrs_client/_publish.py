@@ -3,13 +3,12 @@
 import base64
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime
 from typing import Any
 
 from ._delivery import Delivery, retry_pending, send_attempt
-from ._due import due_time
 from ._errors import RelayError
-from ._http import Http, duration, log, present, to_json
+from ._http import Http, duration, present, to_json
+from ._values import Duration, Id, Time, due_time, optional, to_finite_seconds, to_flag, to_id, to_text
 
 CHANNELS_PER_REQUEST = 1000
 
@@ -25,25 +24,25 @@ class Receipt:
 def encode(
     data: Any,
     name: str | None,
-    user: str | None,
-    key: str | None,
-    delay: float | None,
-    at: datetime | str | None,
-    group: str | int | None,
+    user: Id | None,
+    key: Id | None,
+    delay: Duration | None,
+    at: Time | None,
+    group: Id | None,
     replace: bool,
 ) -> dict[str, Any]:
     """A message for `POST /messages`, without its channels."""
     message = present(
         {
-            "name": name,
-            "user": user,
-            "key": key or None,
-            "delay": duration(delay),
+            "name": optional(to_text, "name", name),
+            "user": optional(to_id, "user", user),
+            "key": optional(to_id, "key", key) or None,
+            "delay": duration(optional(to_finite_seconds, "delay", delay)),
             "at": due_time(at, delay),
-            "group": None if group is None else str(group),
+            "group": optional(to_id, "group", group),
         }
     )
-    if replace:
+    if optional(to_flag, "replace", replace):
         message["replace"] = True
     if isinstance(data, bytes | bytearray | memoryview):
         return message | {"type": "binary", "data": base64.b64encode(data).decode()}
@@ -136,17 +135,6 @@ async def _send(http: Http, channels: dict[str, Delivery], message: dict[str, An
             is_first = result is next(each for each in response["data"] if each["status"] >= 300)
             text = response["message"] if is_first else f"{channel} has refused the message with {result['status']}."
             results.append(RelayError(text, result["status"], result.get("code"), result.get("retryAfter", 0)))
-            continue
-        if "at" in message and "at" not in result:
-            text = f"{channel} has accepted the message, but has ignored `at`. That needs a work queue and wrs 0.11."
-            results.append(RelayError(text, 501, is_uncertain=True))
-            continue
-        has_ignored_group = "group" in message and result.get("group") != message["group"]
-        if "replace" in message and has_ignored_group:
-            text = f"{channel} has accepted the message, but has ignored `replace`. It is not a work queue."
-            results.append(RelayError(text, 501, is_uncertain=True))
-            continue
-        if has_ignored_group:
-            log.warning("%s has ignored the group. It is not a work queue.", channel)
-        results.append(Receipt(result.get("cursor"), result.get("clients", 0)))
+        else:
+            results.append(Receipt(result.get("cursor"), result.get("clients", 0)))
     return results
