@@ -1,5 +1,6 @@
 //! The parameters and responses of polls and streams.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
@@ -54,21 +55,47 @@ impl ReadHistory {
     }
 }
 
-/// The position that a reader resumes from. `Last-Event-ID` overrides the parameters, because a browser reconnects with the
-/// original URL and sends its current position in that header. `now` is the time since the Unix epoch, so that the position can
-/// be a time.
-pub(crate) fn since_at(query: Query<'_>, headers: &impl Fields, now: Duration) -> Result<Option<Since>, Problem> {
-    if let Some(value) = headers.first(FieldName::LastEventId).filter(|value| !value.is_empty()) {
-        return Ok(Some(ascii(value).map_or(Since::Nowhere, Since::of_last_event_id)));
-    }
-    for name in ["since", "lastEventId"] {
-        let given = query.first(name).unwrap_or_default();
-        let given = text::value(&given);
-        if !given.is_empty() {
-            return Since::parse_at(given, now).map(Some).map_err(|allowed| invalid(name, given, &allowed));
+/// The text with which a request says where its reader starts.
+#[derive(Debug)]
+pub(crate) enum GivenPosition<'r> {
+    /// `Last-Event-ID`. Browsers send it automatically and stop reconnecting after an error, so an invalid value is never refused.
+    Header(&'r str),
+    /// The name and the value of a parameter.
+    Parameter(&'static str, Cow<'r, str>),
+}
+
+impl<'r> GivenPosition<'r> {
+    /// A client reconnects with its original URL, and adds its current position as `Last-Event-ID` or as a further parameter
+    /// `lastEventId`. So both override `since`, and the last such parameter counts. Empty values are skipped.
+    pub(crate) fn of(query: Query<'r>, headers: &'r impl Fields) -> Option<Self> {
+        if let Some(value) = headers.first(FieldName::LastEventId).filter(|value| !value.is_empty()) {
+            return Some(GivenPosition::Header(ascii(value).unwrap_or("?")));
+        }
+        let is_given = |value: &Cow<str>| !text::value(value).is_empty();
+        match query.all("lastEventId").filter(is_given).last() {
+            Some(value) => Some(GivenPosition::Parameter("lastEventId", value)),
+            None => query.first("since").filter(is_given).map(|value| GivenPosition::Parameter("since", value)),
         }
     }
-    Ok(None)
+
+    pub(crate) fn text(&self) -> &str {
+        match self {
+            GivenPosition::Header(text) => text,
+            GivenPosition::Parameter(_, text) => text,
+        }
+    }
+}
+
+/// The position that the reader of one channel starts at. `now` is the time since the Unix epoch, so that the position can be a time.
+pub(crate) fn since_at(query: Query<'_>, headers: &impl Fields, now: Duration) -> Result<Option<Since>, Problem> {
+    match GivenPosition::of(query, headers) {
+        None => Ok(None),
+        Some(GivenPosition::Header(id)) => Ok(Some(Since::of_last_event_id(id))),
+        Some(GivenPosition::Parameter(name, given)) => {
+            let given = text::value(&given);
+            Since::parse_at(given, now).map(Some).map_err(|allowed| invalid(name, given, &allowed))
+        }
+    }
 }
 
 /// Whether a request comes from a browser's `EventSource`, which never reconnects after a status other than 200.

@@ -155,7 +155,7 @@ impl<'r> HttpRequest<'r> {
         if cx.is_draining() { Err(shutting_down()) } else { Ok(()) }
     }
 
-    /// The position in the `Last-Event-ID` header or the `since` parameter.
+    /// The position in `Last-Event-ID`, `lastEventId` or `since`.
     pub(super) fn since(&self, io: &Io) -> Result<Option<Since>, Problem> {
         api::since_at(self.query(), &self.head.headers, wall_clock(io))
     }

@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use std::borrow::Cow;
-
 use ::http::StatusCode;
 use bytes::{Bytes, BytesMut};
 
 use super::io::Io;
 use super::request::HttpRequest;
 use crate::api::problem::Problem;
-use crate::api::{self, StreamTiming, WARNING_HEADER};
+use crate::api::{self, GivenPosition, StreamTiming, WARNING_HEADER};
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::id::{ClientId, ConnId};
 use crate::broker::bus::interface::Admitted;
@@ -19,7 +17,7 @@ use crate::codec::encoding::{Encoding, EventFormat};
 use crate::codec::events::{Note, NoteFields};
 use crate::codec::frame::CloseCode;
 use crate::codec::grpc::{ACCEPT_ENCODING, Status, Variant};
-use crate::codec::http::{Dated, FieldName, Fields, LAST_CHUNK, RequestHead, ResponseHead, ascii};
+use crate::codec::http::{Dated, LAST_CHUNK, RequestHead, ResponseHead};
 use crate::transport::http1::StreamId;
 
 /// The range of the reconnection delay of an event stream, in milliseconds. Each client gets its own, so that those of a node that
@@ -143,12 +141,11 @@ impl EventSource {
 
 /// The position of a stream of many channels, if it consists of cursors only.
 fn cursor_list(head: &RequestHead) -> Option<Box<str>> {
-    let header = head.headers.first(FieldName::LastEventId).and_then(ascii).filter(|id| !id.is_empty());
-    let list = header.map(Cow::Borrowed).or_else(|| head.target.query().first("since"))?;
+    let list = GivenPosition::of(head.target.query(), &head.headers)?;
     let cursor = |text: &str| {
         if text.is_empty() { Some(String::new()) } else { Cursor::parse(text).map(|cursor| cursor.to_string()) }
     };
-    let cursors = list.split(',').map(cursor).collect::<Option<Vec<_>>>()?;
+    let cursors = list.text().split(',').map(cursor).collect::<Option<Vec<_>>>()?;
     (cursors.len() > 1).then(|| cursors.join(",").into())
 }
 

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::operation::{Options, echo_channel, parse_since};
-use crate::api;
 use crate::api::problem::{Problem, malformed};
+use crate::api::{self, GivenPosition};
 use crate::base::cursor::{Cursor, Since};
-use crate::codec::http::{FieldName, Fields, RequestHead, ascii};
+use crate::codec::http::RequestHead;
 use crate::model::name::{ChannelRef, WILDCARD};
 use crate::settings::Config;
 
@@ -20,7 +20,7 @@ pub(super) struct Listed {
     pub(super) subscription: Result<(ChannelRef, Options), Problem>,
 }
 
-/// Reads `channels`, `since`, `echo`, `pull` and `Last-Event-ID`. `now` is the time since the Unix epoch.
+/// Reads `channels`, `echo`, `pull` and the [`GivenPosition`]. `now` is the time since the Unix epoch.
 pub(super) fn read(head: &RequestHead, config: &Config, limit: usize, now: Duration) -> Result<Vec<Listed>, Problem> {
     let query = head.target.query();
     let [echo, pull] = api::switches(query, ["echo", "pull"])?.map(|switch| switch.unwrap_or(true));
@@ -44,28 +44,19 @@ pub(super) fn read(head: &RequestHead, config: &Config, limit: usize, now: Durat
 fn positions(head: &RequestHead, channels: &[&str], now: Duration) -> Result<Vec<Result<Since, Problem>>, Problem> {
     let count = channels.len();
     let missing = std::iter::repeat(Ok(Since::Now));
-    if let Some(header) = head.headers.first(FieldName::LastEventId).filter(|header| !header.is_empty()) {
-        // Browsers send this header automatically and stop reconnecting after an error, so an invalid value is never refused.
+    let given = GivenPosition::of(head.target.query(), &head.headers);
+    if let Some(GivenPosition::Header(header)) = given {
         let read = |(id, channel): (&str, &&str)| match id.trim() {
             "" => Ok(Since::Now),
             "-1" if channel.contains(WILDCARD) => Ok(Since::Last(1)),
             _ if channel.contains(WILDCARD) => Ok(Since::Now),
             _ => Ok(Since::of_last_event_id(id)),
         };
-        return Ok(ascii(header)
-            .unwrap_or("?")
-            .split(',')
-            .zip(channels)
-            .map(read)
-            .chain(missing)
-            .take(count)
-            .collect());
+        return Ok(header.split(',').zip(channels).map(read).chain(missing).take(count).collect());
     }
-    let query = head.target.query();
-    let given = ["since", "lastEventId"].into_iter().filter_map(|name| query.first(name));
-    let given = given.into_iter().find(|list| !list.is_empty()).unwrap_or_default();
+    let given = given.as_ref().map_or("", GivenPosition::text);
     match given.split(',').count() {
-        1 => match parse_since(&given, now)? {
+        1 => match parse_since(given, now)? {
             cursor @ Since::Cursor(_) => Ok([Ok(cursor)].into_iter().chain(missing).take(count).collect()),
             relative => Ok(vec![Ok(relative); count]),
         },

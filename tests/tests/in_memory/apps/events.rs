@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use wrs_tests::kit::client::UPGRADE;
 use wrs_tests::kit::node::Conn;
 
 use super::app::{API_TOKEN, App, body};
@@ -90,6 +91,36 @@ fn the_id_of_every_message_resumes_all_channels() {
     assert_eq!(missed, ["c", "d"]);
 }
 
+/// `event-source-polyfill` reconnects with its first URL and a further parameter.
+#[test]
+fn a_cursor_for_resuming_overrides_since_on_every_route() {
+    let mut app = start(&[]);
+    let (first, seen) = (post(&mut app, "room:1", "first"), post(&mut app, "room:1", "already-seen"));
+    let (first, seen) = (cursor(&first), cursor(&seen));
+    post(&mut app, "room:1", "missed-one");
+    post(&mut app, "room:1", "missed-two");
+    let single = ["events", "stream", "messages", "connect"].map(|route| format!("/channels/room:1/{route}?"));
+    let many = ["events", "stream", "connect"].map(|route| format!("/{route}?channels=room:1&"));
+    for route in single.iter().chain(&many) {
+        for since in ["now", "-1", "all", first] {
+            for (parameters, header) in [
+                (format!("since={since}"), format!("Last-Event-ID: {seen}\r\n")),
+                (format!("since={since}&lastEventId={first}"), format!("Last-Event-ID: {seen}\r\n")),
+                (format!("since={since}&lastEventId={seen}"), String::new()),
+                (format!("last_event_id={seen}&since={since}"), String::new()),
+                (format!("since={since}&lastEventId={first}&lastEventId={seen}&lastEventId="), String::new()),
+            ] {
+                let upgrade = if route.contains("connect") { UPGRADE } else { "" };
+                let conn = open(&mut app, &format!("{route}{parameters}"), &format!("{upgrade}{header}"));
+                let text = String::from_utf8_lossy(&app.node.take_received(conn)).into_owned();
+                let counts = ["already-seen", "missed-one", "missed-two"].map(|data| text.matches(data).count());
+                assert_eq!(counts, [0, 1, 1], "{route}{parameters} {header}: {text}");
+                app.node.disconnect(conn);
+            }
+        }
+    }
+}
+
 #[test]
 fn since_is_a_list_or_one_relative_value() {
     let mut app = start(&[]);
@@ -143,6 +174,8 @@ fn a_temporary_failure_makes_the_browser_retry_from_where_it_was() {
     open(&mut app, "/events?channels=live:full", "");
     let conn = open(&mut app, "/events?channels=room:1,live:full", "Last-Event-ID: q8Zt1LmC-183,\r\n");
     let closing = Event { name: "wrs.close".into(), id: Some("q8Zt1LmC-183,".into()), data: json!({"code": 1001}) };
+    assert_eq!(events(&app, conn), std::slice::from_ref(&closing));
+    let conn = open(&mut app, "/events?channels=room:1,live:full&since=q8Zt1LmC-1,&lastEventId=q8Zt1LmC-183,", "");
     assert_eq!(events(&app, conn), [closing]);
     assert_eq!(app.manage("GET", "/channels/room:1", "")["clients"], 0, "its other subscriptions have ended");
     let partial = open(&mut app, "/events?channels=room:1,live:full&partial=true", "");
