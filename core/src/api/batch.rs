@@ -8,13 +8,14 @@ use serde_json::value::RawValue;
 use smallvec::SmallVec;
 use wrs_storage::protocol::Wait;
 
-use super::json_message::{JsonMessage, MessageFields, str_field, string_field};
+use super::json_message::{JsonMessage, MessageFields, str_field};
 use super::message_key::{KeyName, KeyParameters, MessageKey, digest, header_digest};
 use super::meta::{check_user, requested_meta, user_field};
 use super::problem::{Problem, malformed};
 use super::response::{put_json_text, put_message};
 use super::wait;
 use super::warnings::{Hint, Schema, Warnings};
+use crate::auth::admission::TokenHash;
 use crate::base::cursor::Cursor;
 use crate::base::error_code::ErrorCode;
 use crate::base::text;
@@ -30,7 +31,7 @@ pub(crate) const BATCH_PATH: &str = "/messages";
 /// The maximum number of message-channel pairs in one request.
 const PAIRS_MAX: usize = 1_000;
 /// The total payload size of all pairs is limited to this multiple of `WRS_MAX_MESSAGE_SIZE`.
-const PAYLOAD_FACTOR: usize = 16;
+pub(crate) const PAYLOAD_FACTOR: usize = 16;
 /// The maximum length of a channel name or id in a request. The response repeats it in the pair's result.
 const CHANNEL_BYTES_MAX: usize = 1_024;
 /// The usual size of a response without its results, and of each result.
@@ -88,8 +89,8 @@ pub(crate) struct BatchEntry {
     pub(crate) replaces: bool,
     /// Only a work queue stores it. The request's own headers do not apply, because a client may batch unrelated callers.
     pub(crate) trace: Option<TraceContext>,
-    /// A channel token for this message only.
-    pub(crate) token: Option<String>,
+    /// A channel token for this message only. It is hashed once, because it can be long and is checked for each channel.
+    pub(crate) token: Option<TokenHash>,
 }
 
 /// A message for one channel.
@@ -283,10 +284,8 @@ fn read_entry(
         let state = str_field("tracestate", tracestate).ok().flatten().unwrap_or_default();
         TraceContext::parse(&str_field("traceparent", Some(parent)).ok()??, &state)
     });
-    Ok((
-        channels,
-        BatchEntry { kind, payload, wait, group, replaces, trace, meta, key, token: string_field("token", token)? },
-    ))
+    let token = str_field("token", token)?.as_deref().map(TokenHash::of);
+    Ok((channels, BatchEntry { kind, payload, wait, group, replaces, trace, meta, key, token }))
 }
 
 /// Writes the body of a response, with the channel and the outcome of each pair. Its `message` explains the first failure.

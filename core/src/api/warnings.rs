@@ -55,7 +55,7 @@ impl Schema {
     }
 
     fn known(&self, name: &str) -> Option<&'static str> {
-        self.names.iter().copied().find(|known| is_same_name(known, name))
+        self.names.get(text::position_of_name(self.names, name)?).copied()
     }
 
     /// A sentence about what an unknown field probably means.
@@ -68,7 +68,7 @@ impl Schema {
         let letters = name.replace(['-', '_'], "").to_ascii_lowercase();
         let without_unit = UNITS.iter().find_map(|unit| letters.strip_suffix(unit));
         let is_meant =
-            |known: &str| is_same_name(known, name) || without_unit.is_some_and(|rest| is_same_name(known, rest));
+            |known: &str| is_same_name(known, &letters) || without_unit.is_some_and(|rest| is_same_name(known, rest));
         let listed = self.hints.iter().find(|(names, _)| names.split(' ').any(is_meant));
         let misspelled = || {
             let near = nearest_within(&letters, self.names.iter().map(|known| known.to_ascii_lowercase()), letters_max);

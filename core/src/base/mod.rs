@@ -16,6 +16,8 @@ pub(crate) mod name;
 pub(crate) mod name_table;
 pub(crate) mod pending_peers;
 pub(crate) mod random;
+#[cfg(test)]
+pub(crate) mod scanned;
 pub(crate) mod scheduler;
 pub(crate) mod serial_map;
 pub(crate) mod shared_map;

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
+use smallvec::SmallVec;
 
 /// Windows editors and shells write this at the start of a text.
 const BYTE_ORDER_MARK: char = '\u{FEFF}';
@@ -128,12 +129,25 @@ pub(crate) fn shorten(text: &str) -> String {
     }
 }
 
+/// The bytes of a name in lower case, without `-` and `_`.
+fn letters(name: &str) -> impl Iterator<Item = u8> {
+    let bytes = name.bytes();
+    #[cfg(test)]
+    let bytes = bytes.inspect(|_| super::scanned::add(1));
+    bytes.filter(|b| !matches!(b, b'-' | b'_')).map(|b| b.to_ascii_lowercase())
+}
+
 /// Compares two names, ignoring case, `-` and `_`.
 pub fn is_same_name(a: &str, b: &str) -> bool {
-    fn letters(text: &str) -> impl Iterator<Item = u8> {
-        text.bytes().filter(|b| !matches!(b, b'-' | b'_')).map(|b| b.to_ascii_lowercase())
-    }
     a == b || letters(a).eq(letters(b))
+}
+
+/// Finds a name as [`is_same_name`] does. It is scanned only once, because a client can pad it with any number of `-`.
+pub(crate) fn position_of_name(known: &[&str], name: &str) -> Option<usize> {
+    known.iter().position(|known| *known == name).or_else(|| {
+        let wanted: SmallVec<u8, 64> = letters(name).collect();
+        known.iter().position(|known| letters(known).eq(wanted.iter().copied()))
+    })
 }
 
 /// Parses a boolean: `true` or `false`, `yes` or `no`, `on` or `off`, `1` or `0`.

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 use smallvec::SmallVec;
 
 use super::http::{QUERY_PARAMETERS_MAX, Query};
-use crate::base::text::{self, NotText, is_same_name};
+use crate::base::text::{self, NotText, position_of_name};
 
 /// Why the fields of a body cannot be read. `Display` gives a sentence for the client.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -218,8 +218,8 @@ pub(crate) fn of_fields<const N: usize>(
     }
     let mut values = [const { None }; N];
     for (field, value) in fields.pairs().filter(|(_, value)| !value.is_empty()) {
-        let mut places = names.iter().zip(&mut values);
-        if let Some((name, place)) = places.find(|(name, _)| is_same_name(name, &field))
+        if let Some(index) = position_of_name(&names, &field)
+            && let Some((name, place)) = names.get(index).zip(values.get_mut(index))
             && place.replace(value.into_owned()).is_some()
         {
             return Err(BodyFault::Twice(name));
@@ -290,7 +290,7 @@ impl Visitor<'_> for FieldIndex<'_> {
     }
 
     fn visit_str<E: Error>(self, name: &str) -> Result<Self::Value, E> {
-        Ok(self.0.iter().position(|known| is_same_name(known, name)))
+        Ok(position_of_name(self.0, name))
     }
 }
 

@@ -8,6 +8,8 @@
 mod gathered;
 mod order;
 mod request;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 

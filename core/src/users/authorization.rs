@@ -315,7 +315,7 @@ mod tests {
     }
 
     fn with_token(token: &str) -> Principal {
-        Principal::default().with_channel_token(token)
+        Principal::default().with_channel_token(TokenHash::of(token))
     }
 
     #[test]
@@ -342,16 +342,23 @@ mod tests {
         let ada = user(json!({"wrs": {"receive": ["room:*"], "send": ["room:*"]}}));
         assert_eq!(ask(&ada, "room:1", Manage), Err(Denied::UserCannotManage));
         assert_eq!(ask(&ada, "0000-0001", Subscribe), Err(Denied::MissingToken));
-        assert_eq!(ask(&ada.with_channel_token("0000-0001"), "0000-0001", Manage), Ok(Allowed::Use(Permissions::ALL)));
+        assert_eq!(
+            ask(&ada.with_channel_token(TokenHash::of("0000-0001")), "0000-0001", Manage),
+            Ok(Allowed::Use(Permissions::ALL))
+        );
     }
 
     #[test]
     fn a_client_without_rights_cannot_tell_whether_a_name_exists() {
         let wrong = || with_token("0000-0001");
         let bob = || user(json!({"sub": "bob"}));
-        for principal in
-            [Principal::default(), bob(), bob().with_channel_token("0000-0001"), wrong(), wrong().for_many_channels()]
-        {
+        for principal in [
+            Principal::default(),
+            bob(),
+            bob().with_channel_token(TokenHash::of("0000-0001")),
+            wrong(),
+            wrong().for_many_channels(),
+        ] {
             for intent in [Connect, Publish, Subscribe, Manage] {
                 let denied = ask(&principal, "user:ada", intent).unwrap_err();
                 for other in ["user:absent", "room:1", "room:absent", "unknown:1"] {
@@ -405,7 +412,7 @@ mod tests {
         for (token, denied) in [("wrong", Denied::InvalidForName), ("expired", Denied::ExpiredToken)] {
             assert_eq!(ask(&with_token(token), "news:top", Subscribe), Err(denied.clone()));
             assert_eq!(ask(&with_token(token).for_many_channels(), "news:top", Subscribe), Ok(Allowed::Use(RECEIVE)));
-            let in_operation = Principal::default().for_many_channels().with_channel_token(token);
+            let in_operation = Principal::default().for_many_channels().with_channel_token(TokenHash::of(token));
             assert_eq!(ask(&in_operation, "news:top", Subscribe), Err(denied));
         }
     }
@@ -414,7 +421,7 @@ mod tests {
     fn a_grant_reports_whether_it_depends_on_the_jwt() {
         let origin = |token| match access(
             after(0, &catalogue()),
-            &user(json!({})).with_channel_token(token),
+            &user(json!({})).with_channel_token(TokenHash::of(token)),
             "user:ada",
             Subscribe,
         ) {

@@ -61,8 +61,8 @@ impl Principal {
     }
 
     /// Returns this client with one more channel token, which is meant for the channel that is authorized next.
-    pub(crate) fn with_channel_token(mut self, token: &str) -> Self {
-        self.channel_tokens.push(TokenHash::of(token));
+    pub(crate) fn with_channel_token(mut self, token: TokenHash) -> Self {
+        self.channel_tokens.push(token);
         Principal { has_many_channels: false, ..self }
     }
 }

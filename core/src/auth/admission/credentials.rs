@@ -22,6 +22,8 @@ pub(crate) struct TokenHash([u8; 32]);
 impl TokenHash {
     /// Hashes a token.
     pub(crate) fn of(token: impl AsRef<[u8]>) -> Self {
+        #[cfg(test)]
+        crate::base::scanned::add(token.as_ref().len());
         // `sha2` has no vectorized code for CPUs without SHA instructions.
         let mut hash = [0; 32];
         hash.copy_from_slice(digest(&SHA256, token.as_ref()).as_ref());

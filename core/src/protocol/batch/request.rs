@@ -183,7 +183,7 @@ impl Batch {
         let principal = &self.client.principal;
         let needs_backend = |index| {
             let (channel, entry) = self.request.pair(index)?;
-            let own = entry.token.as_ref().map(|token| principal.clone().with_channel_token(token));
+            let own = entry.token.map(|token| principal.clone().with_channel_token(token));
             let target = target(io, channel).ok()?;
             let refused =
                 io.broker.authorize_held(own.as_ref().unwrap_or(principal), &target, Intent::Publish, NOTHING);
@@ -475,7 +475,7 @@ impl Client {
     /// Checks an entry's own channel token, or else the credentials of the request.
     #[inline]
     fn authorize(&self, io: &Io, entry: &BatchEntry, target: &ChannelRef) -> Result<Access, Denied> {
-        let own = entry.token.as_ref().map(|token| self.principal.clone().with_channel_token(token));
+        let own = entry.token.map(|token| self.principal.clone().with_channel_token(token));
         io.broker.authorize_as(own.as_ref().unwrap_or(&self.principal), target, Intent::Publish)
     }
 }

@@ -14,6 +14,7 @@ use super::session::{Attempt, MayWait, Session, Stage};
 use super::unknown_fields::WARNINGS_MAX;
 use crate::api;
 use crate::api::problem::{Problem, malformed};
+use crate::auth::admission::TokenHash;
 use crate::auth::grant::{Denied, Intent};
 use crate::auth::tokens::Permissions;
 use crate::base::allowance::is_overdue;
@@ -183,7 +184,8 @@ impl Session<'_, '_> {
     /// Checks an operation's own channel token, or else the credentials of the connection.
     pub(super) fn authorize(&self, operation: &ChannelOperation, intent: Intent) -> Result<Access, Denied> {
         let (broker, channel) = (&*self.io.broker, &operation.channel);
-        let own = operation.token.as_ref().map(|token| self.client.principal.clone().with_channel_token(token));
+        let token = operation.token.as_ref().map(TokenHash::of);
+        let own = token.map(|token| self.client.principal.clone().with_channel_token(token));
         let principal = own.as_ref().unwrap_or(&self.client.principal);
         // The rights that the backend has granted for a subscription also apply to publishes on its channel.
         match (intent == Intent::Publish && broker.has_holds()).then(|| self.held_backend_rights(channel)).flatten() {

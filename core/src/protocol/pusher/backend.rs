@@ -17,6 +17,7 @@ use super::events::{Publication, stores};
 use super::pages::{ChannelPage, PresencePage};
 use super::users::user_key;
 use super::{ID, Job, Pusher, app_label, app_not_found, codec, send_unicast};
+use crate::api::batch::PAYLOAD_FACTOR;
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::api::{PusherOperation, Response};
@@ -43,6 +44,8 @@ use crate::transport::http1::StreamId;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Approximate memory of a channel in a query's result, apart from its name, which is also copied into the response.
 const RESULT_BYTES: usize = 96;
+/// The least limit on the data of a request, counted once per channel. It holds every request that Pusher's own limits allow.
+const COPIES_LIMIT_MIN: usize = 16 << 20;
 
 /// The response to a query.
 #[derive(Debug)]
@@ -105,7 +108,22 @@ fn empty_object() -> Response {
 
 /// Whether the parameter `info` lists an attribute.
 fn wants(info: &str, attribute: &str) -> bool {
+    #[cfg(test)]
+    crate::base::scanned::add(info.len());
     info.split(',').any(|listed| listed.trim() == attribute)
+}
+
+/// The counts that `info` asks for. It can be as long as a request, so it is read once for all channels.
+#[derive(Clone, Copy)]
+struct Counts {
+    shows_users: bool,
+    shows_clients: bool,
+}
+
+impl Counts {
+    fn of(info: &str) -> Self {
+        Counts { shows_users: wants(info, "user_count"), shows_clients: wants(info, "subscription_count") }
+    }
 }
 
 impl Query {
@@ -158,13 +176,13 @@ impl Query {
         );
     }
 
-    fn attributes(&self, name: &str, info: &str) -> Map<String, Value> {
+    fn attributes(&self, name: &str, counts: Counts) -> Map<String, Value> {
         let (clients, users) = self.channels.get(name).copied().unwrap_or_default();
         let mut attributes = Map::new();
-        if wants(info, "user_count") && is_presence(name) {
+        if counts.shows_users && is_presence(name) {
             attributes.insert("user_count".to_owned(), users.into());
         }
-        if wants(info, "subscription_count") {
+        if counts.shows_clients {
             attributes.insert("subscription_count".to_owned(), clients.into());
         }
         attributes
@@ -179,7 +197,7 @@ impl Query {
         let body = match &self.shape {
             Shape::List(_) if self.charge.is_none() => return Err(io.memory_exhausted()),
             Shape::List(info) => {
-                let (shows_users, shows_clients) = (wants(info, "user_count"), wants(info, "subscription_count"));
+                let Counts { shows_users, shows_clients } = Counts::of(info);
                 // Written directly, because a tree of JSON values is slow to build for many channels.
                 let mut body = String::from(r#"{"channels":{"#);
                 for (index, (name, (clients, users))) in self.channels.iter().enumerate() {
@@ -195,7 +213,7 @@ impl Query {
                 return Ok(Response::uncached("application/json", Bytes::from(body + "}}")));
             }
             Shape::One(name, info) => {
-                let mut attributes = self.attributes(name, info);
+                let mut attributes = self.attributes(name, Counts::of(info));
                 attributes.insert("occupied".to_owned(), self.channels.contains_key(name).into());
                 if wants(info, "cache") {
                     attributes.insert("cache".to_owned(), self.cache_attribute(io.broker.millis()).into());
@@ -207,12 +225,13 @@ impl Query {
             Shape::Empty => return Ok(empty_object()),
             Shape::Users => json!({ "users": self.users.iter().map(|user| json!({ "id": user })).collect::<Vec<_>>() }),
             Shape::Triggered(names, info) => {
+                let counts = Counts::of(info);
                 let channels: Map<_, _> =
-                    names.iter().map(|name| (name.clone(), self.attributes(name, info).into())).collect();
+                    names.iter().map(|name| (name.clone(), self.attributes(name, counts).into())).collect();
                 json!({ "channels": channels })
             }
             Shape::Batch(events) => {
-                let batch: Vec<_> = events.iter().map(|(name, info)| self.attributes(name, info)).collect();
+                let batch: Vec<_> = events.iter().map(|(name, info)| self.attributes(name, Counts::of(info))).collect();
                 json!({ "batch": batch })
             }
         };
@@ -352,6 +371,7 @@ impl Pusher {
         events: &[codec::Event],
     ) -> Result<(), Problem> {
         let excluded = events.iter().map(|event| Self::check_event(io, event)).collect::<Result<Vec<_>, _>>()?;
+        Self::check_copies(io, events)?;
         for (event, except) in events.iter().zip(excluded) {
             for name in &event.channels {
                 let text = &channel_event(&event.name, name, &event.data, None);
@@ -363,6 +383,19 @@ impl Pusher {
             io.broker.flush(&mut io.cx);
         }
         Ok(())
+    }
+
+    /// An event names its channel, so each channel needs a copy. They are all made at once.
+    fn check_copies(io: &mut Io, events: &[codec::Event]) -> Result<(), Problem> {
+        let bytes: usize = events.iter().map(|event| event.data.len().saturating_mul(event.channels.len())).sum();
+        let limit = io.cx.config.message_bytes_max.saturating_mul(PAYLOAD_FACTOR).max(COPIES_LIMIT_MIN);
+        if bytes > limit {
+            let detail = format!(
+                "The request has {bytes} bytes of data, counted once per channel. The limit is {limit} bytes. Split it into several requests."
+            );
+            return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail).because(Reason::MessageTooLarge));
+        }
+        if io.transport.accepts_body(bytes) { Ok(()) } else { Err(io.memory_exhausted()) }
     }
 
     /// Returns the client that does not receive the event.

@@ -290,3 +290,30 @@ fn every_dropped_webhook_event_is_counted_and_logged() {
     let logged: u64 = node.log.iter().filter_map(count).sum();
     assert_eq!((node.dropped_webhook_events(), logged), (202, 202), "with channel_occupied and channel_vacated");
 }
+
+/// Triggers an event on 100 channels, and returns the response.
+fn trigger_everywhere(node: &mut Node, data: &str, info: &str) -> String {
+    let channels: Vec<_> = (0..100).map(|number| format!("room-{number}")).collect();
+    let body = json!({"name": "e", "channels": channels, "data": data, "info": info}).to_string();
+    let conn = node.open(0, &signed("POST", "/apps/3/events", &body));
+    node.response(0, conn)
+}
+
+#[test]
+fn info_is_read_once_for_all_channels() {
+    let (mut node, info) = (Node::new(), format!("{}subscription_count", ",".repeat(100_000)));
+    let bytes = crate::base::scanned::during(|| {
+        assert_eq!(trigger_everywhere(&mut node, "x", &info).matches("subscription_count").count(), 100);
+    });
+    assert_eq!(bytes / info.len(), 2, "once for each attribute");
+}
+
+#[test]
+fn the_data_of_an_event_counts_once_per_channel() {
+    let mut node = Node::new();
+    assert!(trigger_everywhere(&mut node, &"x".repeat(160_000), "").starts_with("HTTP/1.1 200 "));
+    let refused = trigger_everywhere(&mut node, &"x".repeat(170_000), "");
+    assert!(refused.starts_with("HTTP/1.1 413 ") && refused.contains("once per channel"), "{refused}");
+    let mut small = Node::with(Config { message_bytes_max: 16 << 10, ..Config::default() });
+    assert!(trigger_everywhere(&mut small, &"x".repeat(10_000), "").starts_with("HTTP/1.1 200 "));
+}
