@@ -178,6 +178,12 @@ impl ClientMemory {
         input <= self.sixteenths(4) && self.has_room(Level::Slow)
     }
 
+    /// Whether a request may make further copies of its messages, on a shard that has `own` bytes in transit. Copies count towards
+    /// the reserved pool, and leave some of it for uploads. Each shard has a part that the others cannot take, so that every request can finish.
+    pub(crate) fn has_room_for_copies(&self, own: usize, shards: u16) -> bool {
+        self.reserved() <= self.sixteenths(2) || own <= self.sixteenths(1) / usize::from(shards.max(1))
+    }
+
     /// Returns a charge of zero bytes for incomplete input.
     pub(crate) fn empty_partial(&self) -> Charge {
         Charge { memory: self.clone(), pool: Pool::Partial, bytes: 0 }

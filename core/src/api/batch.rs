@@ -107,6 +107,8 @@ pub(crate) struct BatchPair {
 pub(crate) struct BatchRequest {
     pub(crate) entries: SmallVec<BatchEntry, 1>,
     pub(crate) pairs: SmallVec<BatchPair, 1>,
+    /// The size of the messages' data, counted once per channel.
+    pub(crate) data_bytes: usize,
     pub(crate) wants_strict_keys: bool,
 }
 
@@ -147,7 +149,8 @@ pub(crate) fn read_batch(
     HEADERS.check_headers(&head.headers)?;
     let body = text::decode(body).map_err(|why| malformed(BodyFault::NotText(why).to_string()))?;
     let body = text::trim(&body);
-    let mut request = BatchRequest { entries: SmallVec::new(), pairs: SmallVec::new(), wants_strict_keys: is_strict };
+    let mut request =
+        BatchRequest { entries: SmallVec::new(), pairs: SmallVec::new(), data_bytes: 0, wants_strict_keys: is_strict };
     let mut bytes = 0_usize;
     let mut add = |fields: &EntryFields| {
         let index = request.entries.len();
@@ -178,6 +181,7 @@ pub(crate) fn read_batch(
              WRS_MAX_MESSAGE_SIZE)."
         )));
     }
+    request.data_bytes = bytes;
     Ok(request)
 }
 

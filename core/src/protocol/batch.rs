@@ -4,6 +4,9 @@
 //! clients. The pairs of a step that go to histories in memory are published together, as one multicast. The pairs of a
 //! channel that is being created wait, and keep their order. A request with one pair, which the client libraries mostly send, is published
 //! at once, and its receipt precedes the deliveries.
+//!
+//! Each pair can need a *copy* of its message, which counts as memory in transit until a store or a peer has taken it. A request is charged in
+//! advance for copies up to the size of its body, or of a small message. With more, each step waits until there is room, oldest request first.
 
 mod gathered;
 mod order;
@@ -11,13 +14,14 @@ mod request;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ::http::StatusCode;
 use bytes::BytesMut;
 
 use super::adapter::{Adapter, NodeEvent};
-use super::io::Io;
+use super::io::{AdapterTimer, Io};
 use super::request::{HttpRequest, authenticate};
 use super::tasks::Task;
 use crate::api::batch::{put_results, read_batch};
@@ -27,19 +31,25 @@ use crate::api::{Receipts, Response};
 use crate::base::allowance::{PER_ITEM, step_size};
 use crate::base::id::ChannelId;
 use crate::base::serial_map::SerialMap;
+use crate::base::time::Time;
 use crate::broker::bus::interface::{AdapterId, Key, Notification, PartReceipt, Tag};
 use crate::model::name::ChannelName;
+use crate::telemetry::metrics::Limit;
+use crate::transport::SMALL_MESSAGE;
 use gathered::Gathered;
 use request::{Append, Awaited, Batch, Client};
 
 pub(super) const ID: AdapterId = AdapterId(9);
 
-/// How long a batch may take once the rate limit lets it start. It restarts when work queue tasks that waited for their group can proceed.
+/// How long a batch may take once the rate limit lets it start. It restarts when work queue tasks that waited for their group can proceed,
+/// and with each step that needed room for its copies.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The memory that is charged for each pair, beside the request's body.
 const PAIR_BYTES: usize = 512;
 /// A step ends once its pairs have copied this many bytes.
 const STEP_BYTES: usize = 1 << 20;
+/// How often waiting batches check for room. Other shards release memory too, and do not report that.
+const ROOM_INTERVAL: Duration = Duration::from_millis(2);
 
 /// What a request to the broker is for.
 #[derive(Debug)]
@@ -60,6 +70,13 @@ fn spawn(io: &mut Io, key: Key) {
     io.spawn(Task::Adapter(Tag { adapter: ID, key }));
 }
 
+fn has_room_for_copies(io: &mut Io) -> bool {
+    let own = io.broker.bytes_in_transit();
+    // The shard charges them only at the end of an input, which can have many steps.
+    io.transport.set_bytes_in_transit(own);
+    io.cx.env.memory.has_room_for_copies(own, io.cx.config.shards)
+}
+
 /// The pending batches of one shard.
 #[derive(Debug, Default)]
 pub(super) struct Batches {
@@ -68,6 +85,9 @@ pub(super) struct Batches {
     requests: SerialMap<Key, (Key, Purpose)>,
     /// The responses for single pairs.
     receipts: Receipts,
+    /// The batches whose next step waits for room. They have no task meanwhile.
+    waiting: BTreeSet<Key>,
+    room_timer: Option<Time>,
 }
 
 impl Batches {
@@ -81,7 +101,12 @@ impl Batches {
         io.transport.response_options().set_warnings(request.conn(), warnings);
         let pairs = content.pairs.len();
         let bytes = request.body.len() + pairs * PAIR_BYTES;
-        let charge = io.cx.env.memory.try_charge(bytes).map_err(|_| io.memory_exhausted())?;
+        let mut charge = io.cx.env.memory.try_charge(bytes).map_err(|_| io.memory_exhausted())?;
+        let copies = content.data_bytes;
+        let is_charged = copies <= bytes || copies <= SMALL_MESSAGE && charge.try_resize(copies).is_ok();
+        if is_charged && !io.transport.accepts_copies(|| copies) {
+            return Err(io.memory_exhausted());
+        }
         let (tag, conn) = (new_tag(io), request.conn());
         let delay = io.delay_publish(conn, || pairs);
         io.defer(request.stream, tag, ChannelId::of_hash([0; 12]), delay.unwrap_or(io.cx.now + BATCH_TIMEOUT));
@@ -116,6 +141,14 @@ impl Batches {
     /// Starts the next pairs of a batch. Returns the work that this took, beside the cost of a task.
     fn step(&mut self, io: &mut Io, key: Key) -> Option<usize> {
         let batch = self.batches.get_mut(&key)?;
+        if batch.exceeds_charge() {
+            if self.waiting.first().is_some_and(|older| *older < key) || !has_room_for_copies(io) {
+                self.waiting.insert(key);
+                self.check_room_later(io);
+                return None;
+            }
+            io.set_deadline(batch.client().conn, io.cx.now + BATCH_TIMEOUT);
+        }
         let (mut pairs, mut bytes, pairs_max) = (0, 0, step_size(io.cx.config.list_chunk));
         let mut gathered = Gathered::default();
         io.broker.use_responses(batch.backend_responses());
@@ -145,6 +178,12 @@ impl Batches {
         Some(bytes + PER_ITEM * pairs.saturating_sub(1))
     }
 
+    fn check_room_later(&mut self, io: &mut Io) {
+        if self.room_timer.is_none() {
+            io.set_timer(&mut self.room_timer, ID, AdapterTimer::Step, Some(io.cx.now + ROOM_INTERVAL));
+        }
+    }
+
     /// Some parts of a multicast have their results.
     fn on_receipts(&mut self, io: &mut Io, request: Key, receipts: Vec<PartReceipt>) {
         let Some((key, Purpose::Multicast(pairs, open))) = self.requests.get_mut(&request) else { return };
@@ -165,6 +204,7 @@ impl Batches {
 
     fn remove(&mut self, io: &mut Io, key: Key) -> Option<Box<Batch>> {
         let batch = self.batches.remove(&key)?;
+        self.waiting.remove(&key);
         if !batch.is_done() {
             let own = self.requests.iter().filter(|(_, (batch, _))| *batch == key);
             for request in own.map(|(request, _)| request).collect::<Vec<_>>() {
@@ -208,7 +248,7 @@ impl Adapter for Batches {
         }
         let Some((key, purpose)) = self.requests.remove(&request) else { return };
         let Some(batch) = self.batches.get_mut(&key) else { return };
-        // A batch has one task while it has pairs to start.
+        // A batch has one task while it has pairs to start, or gets one when there is room.
         let has_task = batch.has_pairs_to_start();
         match (purpose, notification) {
             (Purpose::Receipt(append), result) => {
@@ -243,6 +283,15 @@ impl Adapter for Batches {
         }
     }
 
+    fn on_timer(&mut self, io: &mut Io, _: AdapterTimer) {
+        self.room_timer = None;
+        if has_room_for_copies(io) {
+            std::mem::take(&mut self.waiting).into_iter().for_each(|key| spawn(io, key));
+        } else if !self.waiting.is_empty() {
+            self.check_room_later(io);
+        }
+    }
+
     fn on_task(&mut self, io: &mut Io, key: Key) -> usize {
         let work = self.step(io, key);
         self.respond_if_done(io, key);
@@ -254,6 +303,14 @@ impl Adapter for Batches {
         if batch.end_delay() {
             io.set_deadline(batch.client().conn, io.cx.now + BATCH_TIMEOUT);
             self.begin(io, key);
+        } else if self.waiting.contains(&key) {
+            io.limit_reached(Limit::ClientMemory);
+            self.respond(
+                io,
+                key,
+                "The node has reached its memory limit for clients (WRS_CLIENT_MEMORY).",
+                Reason::MemoryLimit,
+            );
         } else {
             self.respond(io, key, "The batch was not completed in time.", Reason::Unavailable);
         }

@@ -114,6 +114,13 @@ fn task_options(io: &mut Io, request: &HttpRequest, grant: &Grant) -> Result<Box
     Ok(Box::new(TaskOptions { wait, group, replaces, trace: request.head.headers.trace_context() }))
 }
 
+/// The size of the request's headers that are copied for each message after the first.
+#[cold]
+fn repeated_bytes(posted: &Posted, meta: &MessageMeta, task: Option<&TaskOptions>) -> usize {
+    let trace = task.and_then(|task| task.trace.as_ref()).map_or(0, |trace| trace.size() as usize);
+    posted.messages().skip(1).count() * (meta.borrowed().encoded_len(0) + trace)
+}
+
 impl Publishers {
     pub(super) fn publish(
         &mut self,
@@ -151,6 +158,9 @@ impl Publishers {
             refuse_task_parameters(request.query())?;
             None
         };
+        if !io.transport.accepts_copies(|| repeated_bytes(&posted, &meta, task.as_deref())) {
+            return Err(io.memory_exhausted());
+        }
         let publisher = Publisher {
             tag: Tag { adapter: ID, key: io.broker.next_key(&mut io.cx) },
             grant,

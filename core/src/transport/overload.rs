@@ -77,6 +77,12 @@ impl Transport {
         bytes <= ALWAYS_ACCEPTED || !self.intake.is_congested()
     }
 
+    /// The same for what a body becomes, if its parts are repeated. The size is only computed while memory is short.
+    #[inline]
+    pub(crate) fn accepts_copies(&self, bytes: impl FnOnce() -> usize) -> bool {
+        !self.intake.is_congested() || bytes() <= ALWAYS_ACCEPTED
+    }
+
     pub(crate) fn is_overflow(&self, conn: ConnId) -> bool {
         self.sessions.get(conn).is_some_and(|session| session.is_overflow)
     }

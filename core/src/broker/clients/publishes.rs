@@ -545,7 +545,7 @@ impl Publishes {
         stored: &NumberedBatch,
         result: Result<Cursor, StorageError>,
     ) -> Option<Sent> {
-        let NumberedBatch { channel, number, ref batch } = *stored;
+        let NumberedBatch { channel, number, ref batch, .. } = *stored;
         let key = self.by_batch.remove(&number).unwrap_or(Key::of(batch.from));
         let error = match end_or_error(bus, channel, result) {
             Ok(end) => {

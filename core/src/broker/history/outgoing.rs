@@ -35,6 +35,8 @@ pub(in crate::broker) struct NumberedBatch {
     pub(in crate::broker) channel: ChannelId,
     pub(in crate::broker) number: u64,
     pub(in crate::broker) batch: Batch,
+    /// The size of further copies that its store makes.
+    pub(in crate::broker) copied_bytes: usize,
 }
 
 /// The unconfirmed batches of one channel.
@@ -81,7 +83,7 @@ impl Outgoing {
     /// Adds a batch and returns its sequence number, which increases across the shard. Also returns the number up to which all batches of its
     /// channel are confirmed.
     pub(crate) fn add(&mut self, channel: ChannelId, batch: Batch) -> (u64, u64) {
-        let (number, backlog) = self.charge(channel, &batch);
+        let (number, backlog) = self.charge(channel, batch.frames.len());
         if backlog.batches.is_empty() {
             // With many channels, most backlogs never get a second batch.
             backlog.batches.reserve_exact(1);
@@ -91,18 +93,24 @@ impl Outgoing {
         (number, first - 1)
     }
 
-    /// Numbers a batch and counts it towards its channel's limit, until [`Outgoing::release`].
-    pub(in crate::broker) fn reserve(&mut self, channel: ChannelId, batch: Batch) -> NumberedBatch {
-        NumberedBatch { channel, number: self.charge(channel, &batch).0, batch }
+    /// Numbers a batch and counts it and its store's copies towards its channel's limit, until [`Outgoing::release`].
+    pub(in crate::broker) fn reserve(
+        &mut self,
+        channel: ChannelId,
+        batch: Batch,
+        copied_bytes: usize,
+    ) -> NumberedBatch {
+        let (number, _) = self.charge(channel, batch.frames.len() + copied_bytes);
+        NumberedBatch { channel, number, batch, copied_bytes }
     }
 
     #[inline]
-    fn charge(&mut self, channel: ChannelId, batch: &Batch) -> (u64, &mut Backlog) {
+    fn charge(&mut self, channel: ChannelId, bytes: usize) -> (u64, &mut Backlog) {
         self.last += 1;
         let backlog =
             self.backlogs.entry(channel).or_insert_with(|| Backlog { since: self.last, ..Backlog::default() });
-        backlog.bytes += BATCH_OVERHEAD + batch.frames.len();
-        self.bytes += BATCH_OVERHEAD + batch.frames.len();
+        backlog.bytes += BATCH_OVERHEAD + bytes;
+        self.bytes += BATCH_OVERHEAD + bytes;
         (self.last, backlog)
     }
 
@@ -113,12 +121,13 @@ impl Outgoing {
 
     /// Ends a reservation. Returns false if it was dropped before.
     pub(in crate::broker) fn release(&mut self, reserved: &NumberedBatch) -> bool {
-        let NumberedBatch { channel, number, batch } = reserved;
+        let NumberedBatch { channel, number, batch, copied_bytes } = reserved;
         let Some(backlog) = self.backlogs.get_mut(channel).filter(|backlog| backlog.since <= *number) else {
             return false;
         };
-        backlog.bytes -= BATCH_OVERHEAD + batch.frames.len();
-        self.bytes -= BATCH_OVERHEAD + batch.frames.len();
+        let bytes = BATCH_OVERHEAD + batch.frames.len() + copied_bytes;
+        backlog.bytes -= bytes;
+        self.bytes -= bytes;
         if backlog.bytes == 0 {
             self.backlogs.remove(channel);
         }
@@ -258,11 +267,11 @@ mod tests {
     #[test]
     fn a_reservation_counts_towards_the_limit_and_does_not_outlive_its_channel() {
         let mut outgoing = Outgoing::new(1_000);
-        let [first, second] = [600, 600].map(|bytes| outgoing.reserve(channel(1), batch(1, bytes)));
+        let [first, second] = [600, 600].map(|bytes| outgoing.reserve(channel(1), batch(1, 1), bytes));
         assert!(outgoing.is_full(channel(1)) && outgoing.open().is_empty());
         assert!(outgoing.release(&first) && !outgoing.is_full(channel(1)));
         outgoing.remove(channel(1));
-        let third = outgoing.reserve(channel(1), batch(1, 1));
+        let third = outgoing.reserve(channel(1), batch(1, 1), 0);
         assert!(!outgoing.is_reserved(&second) && !outgoing.release(&second), "the id belongs to a new channel");
         assert!(outgoing.release(&third) && outgoing.bytes() == 0 && outgoing.backlogs.is_empty());
     }

@@ -95,6 +95,13 @@ impl BatchOptions<'_> {
     }
 }
 
+/// A work queue copies each task that has a trace context, to store both together. A single context applies to all.
+#[cold]
+fn traced_bytes(batch: &Batch, traces: &[Option<TraceContext>]) -> usize {
+    let tasks = frame::ranges(BatchKeys::split(&batch.frames).1).zip(traces.iter().cycle());
+    tasks.filter_map(|(task, trace)| Some(task.len() + trace.as_ref()?.size() as usize)).sum()
+}
+
 impl Router {
     /// Passes a client's batch to the channel's history, and pauses the client while too many batches are unconfirmed.
     pub(crate) fn store(&mut self, sender: Sender, options: BatchOptions, frames: Bytes, out: &mut Actions) {
@@ -137,7 +144,8 @@ impl Router {
 
     /// Hands a batch to this shard's store, which retains and repeats it. Returns its number.
     pub(in crate::broker) fn append_here(&mut self, channel: ChannelId, batch: Batch, options: TaskOptions) -> u64 {
-        let batch = self.outgoing.reserve(channel, batch);
+        let copied_bytes = if options.traces.is_empty() { 0 } else { traced_bytes(&batch, &options.traces) };
+        let batch = self.outgoing.reserve(channel, batch, copied_bytes);
         self.request_store(StoreRequest::Append(batch, options));
         self.outgoing.last_number()
     }

@@ -115,7 +115,7 @@ pub(super) struct Batch {
     /// Whether the rate limit delays it.
     is_delayed: bool,
     backend_responses: Option<Arc<BackendResponses>>,
-    _charge: Charge,
+    charge: Charge,
 }
 
 impl Batch {
@@ -139,7 +139,7 @@ impl Batch {
             open: pairs,
             is_delayed,
             backend_responses: None,
-            _charge: charge,
+            charge,
         }
     }
 
@@ -155,6 +155,11 @@ impl Batch {
         !self.resumed.is_empty()
             || !self.unstarted.is_empty()
             || self.order.as_ref().is_some_and(|order| order.has_released())
+    }
+
+    /// Whether it makes more copies than it has been charged for, so that each step needs room for its own.
+    pub(super) fn exceeds_charge(&self) -> bool {
+        self.request.data_bytes > self.charge.bytes()
     }
 
     pub(super) fn is_single(&self) -> bool {

@@ -395,7 +395,7 @@ impl Pusher {
             );
             return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail).because(Reason::MessageTooLarge));
         }
-        if io.transport.accepts_body(bytes) { Ok(()) } else { Err(io.memory_exhausted()) }
+        if io.transport.accepts_copies(|| bytes) { Ok(()) } else { Err(io.memory_exhausted()) }
     }
 
     /// Returns the client that does not receive the event.

@@ -13,6 +13,7 @@ mod connect;
 mod connections;
 mod console;
 mod conversions;
+mod copies;
 mod due_times;
 mod durable;
 mod escapes;

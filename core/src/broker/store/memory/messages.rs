@@ -50,7 +50,9 @@ impl Memory {
             },
             LinkMessage::Committed { channel, number, end, .. } => {
                 let batch = bus.take_confirmed(channel, number);
-                let event = batch.map(|batch| StoreEvent::Stored(NumberedBatch { channel, number, batch }, Ok(end)));
+                let event = batch.map(|batch| {
+                    StoreEvent::Stored(NumberedBatch { channel, number, batch, copied_bytes: 0 }, Ok(end))
+                });
                 return LinkMessageOutcome { event, full: None };
             }
             LinkMessage::Read { channel, epoch, request } => self.request_page(bus, channel, epoch, request),

@@ -118,7 +118,7 @@ impl Redis {
     }
 
     pub(super) fn append(&mut self, bus: &mut Bus, pending: NumberedBatch) {
-        let NumberedBatch { channel, number, ref batch } = pending;
+        let NumberedBatch { channel, number, ref batch, .. } = pending;
         if batch.frames.len() as u64 > APPEND_BYTES_MAX {
             return finish_append(bus, pending, Err(StorageError::TooLargeToReplicate));
         }
