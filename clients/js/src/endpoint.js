@@ -43,7 +43,7 @@ export function urlOf({ base, query }, path, parameters = {}) {
 export function openSocket(url, token, emit, protocol) {
   // The constructor throws for such a subprotocol, and the next transport starts.
   if (/[^\w!#$%&'*+.^`|~-]/.test(token ?? '')) {
-    emit('warning', { message: 'The token has a character that a WebSocket cannot send.', code: 0 });
+    emit('warning', { message: 'The token has a character that a WebSocket cannot send.' });
   }
   // The server must repeat one subprotocol in its response, and a large token would not fit into a proxy's buffer.
   const protocols = token ? [protocol ?? 'wrs', `wrs.token.${token}`] : [protocol ?? []].flat();

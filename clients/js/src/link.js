@@ -287,7 +287,9 @@ export class Link {
 
   /** @param {Attempt} attempt @param {string} name @param {Fields} fields */
   #handle(attempt, name, fields) {
-    if (name === 'warning') return fireErrorLater(this.#owner.target, fields);
+    if (name === 'warning') {
+      return fireErrorLater(this.#owner.target, { message: fields.message, code: fields.status ?? 0 });
+    }
     if (name === 'open') return this.#onOpen(attempt, fields);
     if (name === 'close') return this.#onClose(attempt, fields);
     if (attempt !== this.#active) {

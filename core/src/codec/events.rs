@@ -34,6 +34,13 @@ pub(crate) fn put_quoted(out: &mut BytesMut, text: &[u8]) {
     out.extend_from_slice(b"]\n");
 }
 
+/// The first message for a send-only client on a channel with a history. It gets no cursor, but needs to know that publishes can be
+/// confirmed and retried.
+pub(crate) const OPEN_FOR_PUBLISHER: &[u8] = br#"!open {"cursor":null,"resume":"new","lost":0,"history":true}"#;
+
+/// The heartbeat on a WebSocket with many channels.
+pub(crate) const TAGGED_BEAT: &[u8] = br#"{"event":"beat"}"#;
+
 /// A control event that a subscriber receives in addition to messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Note {

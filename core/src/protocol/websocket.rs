@@ -17,6 +17,7 @@ use crate::base::id::ConnId;
 use crate::broker::bus::interface::{AdapterId, Admitted, Key, Notification, Sink};
 use crate::broker::router::NewMessage;
 use crate::codec::encoding::Encoding;
+use crate::codec::events::OPEN_FOR_PUBLISHER;
 use crate::codec::frame::{CloseCode, text_frame};
 use crate::codec::handshake;
 use crate::codec::handshake::DeflateParameters;
@@ -28,10 +29,6 @@ pub(super) const ID: AdapterId = AdapterId(0);
 
 /// The subprotocol whose messages are prefixed with their cursors.
 const CURSOR_PROTOCOL: &str = "wrs.cursor";
-
-/// The first message for a send-only client on a channel with a history. It gets no cursor, but needs to know that publishes can be
-/// confirmed and retried.
-const OPEN_FOR_PUBLISHER: &[u8] = br#"!open {"cursor":null,"resume":"new","lost":0,"history":true}"#;
 
 /// What was negotiated.
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use crate::base::allowance::is_overdue;
 use crate::base::id::ConnId;
 use crate::base::time::{Time, earlier};
 use crate::codec::encoding::Encoding;
-use crate::codec::events::Note;
+use crate::codec::events::{Note, TAGGED_BEAT};
 use crate::codec::frame;
 use crate::codec::frame::{CloseCode, OpCode};
 use crate::context::Cx;
@@ -145,7 +145,7 @@ impl Connections<'_> {
         // Scripts do not see pings, so an encoding that has control messages gets a heartbeat too.
         bytes.extend_from_slice(&encoding.note(Note::Beat, None).unwrap_or_default());
         if has_tagged_beats {
-            frame::encode(&mut bytes, OpCode::Text, br#"{"event":"beat"}"#);
+            frame::encode(&mut bytes, OpCode::Text, TAGGED_BEAT);
         }
         self.send_on(session, bytes.freeze());
     }

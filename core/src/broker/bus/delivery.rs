@@ -8,7 +8,7 @@ use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::broker::history::page::StoredBatch;
 use crate::broker::router::table::{Receiver, SlotIndex};
 use crate::codec::encoding::{Encoding, HistoryPosition};
-use crate::codec::frame::{self, OpCode};
+use crate::codec::frame;
 use crate::codec::object::Label;
 use crate::effect::Effect;
 use crate::model::pattern::envelope;
@@ -18,6 +18,25 @@ use crate::telemetry::metrics::Counter;
 
 /// Enough bytes for the error message of any refusal.
 const REFUSAL_BYTES: usize = 192;
+
+/// Returns the frame that tells a client with this encoding of a refusal, and the encoding that the frame still needs.
+pub(crate) fn encode_refusal(refusal: PublishError, encoding: Encoding) -> (Encoding, Bytes) {
+    let (code, message) = (refusal.code().as_str(), refusal.message());
+    // A page's `join()` would take the error for a message of its channel.
+    let status = match refusal {
+        PublishError::TooLargeForNamespace(_) => Some(413),
+        PublishError::RateLimited => Some(429),
+        _ => None,
+    };
+    if let Some(status) = status.filter(|_| encoding == Encoding::Numbered) {
+        // Bundled clients copy these fields to an `Event`, so none may be a read-only property of that, such as `type`.
+        let fields = serde_json::json!({"code": code, "message": message, "status": status});
+        return (Encoding::Frames, frame::text_frame(format!("!warning {fields}").as_bytes()));
+    }
+    let mut text = BytesMut::with_capacity(REFUSAL_BYTES);
+    envelope::error_message(&mut text, code, &message);
+    (encoding, frame::text_frame(&text))
+}
 
 impl Bus<'_> {
     /// Sends the batch that the router is gathering, and reports refused messages.
@@ -66,14 +85,8 @@ impl Bus<'_> {
             (None, None) => return,
         };
         self.emit(BrokerEvent::MessageRefused(conn, refusal));
-        let (mut text, mut frames) = (BytesMut::with_capacity(REFUSAL_BYTES), BytesMut::with_capacity(REFUSAL_BYTES));
-        // A page's `join()` would take the error for a message of its channel.
-        let is_note = encoding == Encoding::Numbered
-            && matches!(refusal, PublishError::RateLimited | PublishError::TooLargeForNamespace(_));
-        text.extend_from_slice(if is_note { b"!warning " } else { b"" });
-        envelope::error_message(&mut text, refusal.code().as_str(), &refusal.message());
-        frame::encode(&mut frames, OpCode::Text, &text);
-        self.write(conn, None, if is_note { Encoding::Frames } else { encoding }, frames.freeze());
+        let (encoding, frames) = encode_refusal(refusal, encoding);
+        self.write(conn, None, encoding, frames);
     }
 
     /// Delivers messages to a [`Recipient`], if it is still connected.

@@ -5,7 +5,7 @@
 
 pub(crate) mod calls;
 pub(super) mod control;
-mod delivery;
+pub(crate) mod delivery;
 pub(super) mod durable_namespaces;
 pub(super) mod entrance;
 mod entries;

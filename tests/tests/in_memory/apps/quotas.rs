@@ -74,6 +74,7 @@ fn with_cursors_a_refusal_for_a_quota_is_a_warning_and_not_a_message() {
     let code =
         |text: &String| serde_json::from_str::<Value>(text.strip_prefix("!warning ").unwrap()).unwrap()["code"].take();
     assert_eq!([code(&texts[0]), code(texts.last().unwrap())], ["too-large", "rate-limit"]);
+    assert!(!texts.concat().contains(r#""type""#), "a bundled join() throws on that field: {texts:?}");
 }
 
 #[test]
