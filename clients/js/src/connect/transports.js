@@ -89,7 +89,9 @@ const webSocket = abortable(
         // The server explains a refused token before it closes the connection.
         else if (event === 'error') {
           lastError = fields.message;
-        } else {
+        }
+        // An `open` that is not a response is about a channel in the URL. The link would take it for a new transport.
+        else if (event !== 'open') {
           emit(event, fields);
         }
       };
