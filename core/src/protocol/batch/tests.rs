@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -21,6 +22,7 @@ fn post(message: &Value) -> (u16, usize) {
     let config = Arc::new(Config { shards: 1, ..Config::default() });
     let mut shard = Shard::new(ShardId(0), Boot::new(config, [7; 32], 8080, None));
     let (conn, mut actions) = (ConnId { index: 1, generation: 0 }, Actions::new());
+    shard.handle(Time::ZERO, Input::Clock { since_epoch: Duration::from_secs(1_700_000_000) }, &mut actions);
     shard.handle(Time::ZERO, Input::Timeout, &mut actions);
     shard.handle(Time::ZERO, Input::Opened { conn, from: IpAddr::from([192, 0, 2, 1]) }, &mut actions);
     let body = json!({"messages": [message]}).to_string();

@@ -24,4 +24,6 @@ pub(super) fn select(route: Multiplexed, translation: Option<&Translation>) -> &
 }
 
 #[cfg(test)]
+mod frame_tests;
+#[cfg(test)]
 mod tests;
