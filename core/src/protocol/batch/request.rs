@@ -115,7 +115,7 @@ pub(super) struct Batch {
     /// Whether the rate limit delays it.
     is_delayed: bool,
     backend_responses: Option<Arc<BackendResponses>>,
-    _charge: Charge,
+    charge: Charge,
 }
 
 impl Batch {
@@ -139,7 +139,7 @@ impl Batch {
             open: pairs,
             is_delayed,
             backend_responses: None,
-            _charge: charge,
+            charge,
         }
     }
 
@@ -155,6 +155,11 @@ impl Batch {
         !self.resumed.is_empty()
             || !self.unstarted.is_empty()
             || self.order.as_ref().is_some_and(|order| order.has_released())
+    }
+
+    /// Whether it makes more copies than it has been charged for, so that each step needs room for its own.
+    pub(super) fn exceeds_charge(&self) -> bool {
+        self.request.data_bytes > self.charge.bytes()
     }
 
     pub(super) fn is_single(&self) -> bool {
@@ -183,7 +188,7 @@ impl Batch {
         let principal = &self.client.principal;
         let needs_backend = |index| {
             let (channel, entry) = self.request.pair(index)?;
-            let own = entry.token.as_ref().map(|token| principal.clone().with_channel_token(token));
+            let own = entry.token.map(|token| principal.clone().with_channel_token(token));
             let target = target(io, channel).ok()?;
             let refused =
                 io.broker.authorize_held(own.as_ref().unwrap_or(principal), &target, Intent::Publish, NOTHING);
@@ -475,7 +480,7 @@ impl Client {
     /// Checks an entry's own channel token, or else the credentials of the request.
     #[inline]
     fn authorize(&self, io: &Io, entry: &BatchEntry, target: &ChannelRef) -> Result<Access, Denied> {
-        let own = entry.token.as_ref().map(|token| self.principal.clone().with_channel_token(token));
+        let own = entry.token.map(|token| self.principal.clone().with_channel_token(token));
         io.broker.authorize_as(own.as_ref().unwrap_or(&self.principal), target, Intent::Publish)
     }
 }
