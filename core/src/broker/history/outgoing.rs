@@ -163,7 +163,7 @@ impl Outgoing {
         let at = backlog.batches.binary_search_by_key(&number, |(number, _)| *number).ok()?;
         let batch = backlog.batches.get_mut(at)?.1.take()?;
         while backlog.batches.pop_front_if(|(_, batch)| batch.is_none()).is_some() {}
-        Some(NumberedBatch { channel, number, batch })
+        Some(NumberedBatch { channel, number, batch, copied_bytes: 0 })
     }
 
     /// Returns all unconfirmed batches, in order per channel.

@@ -42,7 +42,7 @@ async fn race(stage: &Stage, number: u64, kept: &Cell<u64>) -> Check {
     kept.set(kept.get() + 1);
     match number % 3 {
         0 => stage.call(&format!("DELETE {room}/hooks/{}", text(&created["id"])), "").await?,
-        1 => stage.call(&format!("DELETE {room}/tokens/{}", text(&created["id"])), "").await?,
+        1 => stage.call(&format!("DELETE {room}/tokens/{}", text(&created["data"]["id"])), "").await?,
         _ => stage.call(&line, r#"{"inherit":true}"#).await?,
     };
     stage.sleep(TIMEOUT / 2).await;
