@@ -141,10 +141,7 @@ export interface PublishOptions {
   key?: string;
   /** Only on a work queue: how long the task waits before it is ready, with a unit, such as `'10s'`. At most 366 days. */
   delay?: string;
-  /**
-   * Instead of `delay`: when the task is ready, as a `Date` or an RFC 3339 time with an offset. A past time means now. If the server
-   * publishes the message and ignores `at`, the call rejects with the status 501.
-   */
+  /** Instead of `delay`: when the task is ready, as a `Date` or an RFC 3339 time with an offset. A past time means now. */
   at?: Date | string;
   /**
    * On a work queue: tasks of one group run one at a time, in order, unless the queue has `ordered = false`. Other channels refuse it.
@@ -154,7 +151,6 @@ export interface PublishOptions {
   /**
    * On a work queue: replaces the last task of `group`, if that was also added with `replace` and has never been leased. With `at`, the
    * new time wins, also over a task that waits for a retry. It needs the right to manage the queue.
-   * If the channel publishes the message and ignores `replace`, the call rejects with the status 501.
    */
   replace?: boolean;
   /** A channel token or a scoped token. */

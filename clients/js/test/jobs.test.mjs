@@ -225,13 +225,6 @@ describe('jobs', { timeout: 2 * PATIENCE_MS }, () => {
 
   const inDays = (days) => new Date(Date.now() + days * 86400_000);
   const assertNear = (time, wanted) => assert.ok(Math.abs(time - wanted) < 20_000, `${time - wanted} ms off`);
-  /** Makes the server behave like 0.10, which ignores these options. */
-  const dropping =
-    (...options) =>
-    (request) => {
-      const kept = (name, value) => (options.includes(name) ? undefined : value);
-      if (request.text) request.text = JSON.stringify(JSON.parse(request.text), kept);
-    };
 
   onPublishers(
     'a timer is set, moved and cancelled by its group',
@@ -260,16 +253,6 @@ describe('jobs', { timeout: 2 * PATIENCE_MS }, () => {
       }
       assert.deepEqual(await get().then(({ ready, delayed }) => [ready, delayed]), [1, 0]);
     },
-  );
-
-  onPublishers(
-    'a publish fails if the server ignores its time',
-    () => server,
-    async ({ gate }, publish) => {
-      gate.intercept = dropping('at');
-      await assert.rejects(publish('a', { at: inDays(1) }), { status: 501, isUncertain: true, message: /"at"/ });
-    },
-    ['websocket', 'http'],
   );
 
   onPublishers(

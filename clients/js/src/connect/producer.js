@@ -65,8 +65,6 @@ export class Producer {
       };
       const quota = replace ? undefined : `${group} ${token}`;
       const result = await this.#enqueue(channel, { content, size, deadline, key, quota });
-      const ignored = replace && !result.group ? 'replace' : at && result.at === undefined && 'at';
-      if (ignored) throw errorOf({ message: `Published, but "${ignored}" was ignored.`, status: 501 }, true);
       return { cursor: result.cursor, clients: result.clients, ...(result.group && { group: result.group }) };
     } finally {
       this.#unsentSize -= size;
