@@ -122,6 +122,40 @@ fn a_key_drops_only_the_same_message_and_claims_no_recipient_for_it() {
 }
 
 #[test]
+fn a_key_covers_the_name_the_user_the_type_and_every_line() {
+    let lines = "Content-Type: application/x-ndjson\r\n";
+    let different = [
+        ("", "1"),
+        ("WRS-Name: paid\r\n", "1"),
+        ("WRS-Name: shipped\r\n", "1"),
+        ("WRS-User: paid\r\n", "1"),
+        ("WRS-User: pa\r\nWRS-Name: id\r\n", "1"),
+        ("Content-Type: application/octet-stream\r\n", "1"),
+        (lines, "1\n2\n"),
+        (lines, "1\n3\n"),
+    ];
+    for channel in ["live:a", "live:*"] {
+        let mut rig = Rig::start(channel);
+        for (headers, text) in different {
+            for expected in [text.lines().count(), 0] {
+                rig.app.request("POST", ONE, API_TOKEN, &format!("Idempotency-Key: key\r\n{headers}"), text);
+                assert_eq!(rig.received().len(), expected, "{headers:?} with {text:?} to {channel}");
+            }
+        }
+        let mut socket = rig.app.socket("/connect", API_TOKEN);
+        for (name, expected) in [("paid", 1), ("shipped", 1), ("paid", 0)] {
+            let batch = json!({"messages": [{"channels": ["live:a"], "data": "x", "key": "batch", "name": name}]});
+            rig.app.request("POST", "/messages", API_TOKEN, "", &batch.to_string());
+            // The operations of a pipeline are joined, and have a key each.
+            let publish = |key| json!({"op": "publish", "id": key, "channel": "live:a", "data": "x", "key": key, "name": name, "pipeline": 1});
+            rig.write(socket.conn, &[publish("a"), publish("b")]);
+            assert_eq!(rig.received().len(), 3 * expected, "{name} to {channel}");
+            assert_eq!(rig.app.frames(&mut socket).iter().filter(|frame| frame["event"] == "ok").count(), 2);
+        }
+    }
+}
+
+#[test]
 fn a_key_outlasts_the_creation_of_its_channel_but_not_its_deletion() {
     let mut rig = Rig::start("live:*");
     let ada = rig.app.jwt("ada", &json!({}));

@@ -79,11 +79,18 @@ fn scope_of(name: &ChannelName) -> ChannelId {
     ChannelId::of_hash(Sha256::digest(name.as_str()).first_chunk().copied().unwrap_or_default())
 }
 
-/// Hashes a key together with its payload. A retry has the same payload. A different message that reuses the key must not be dropped as a
-/// duplicate, because no history would keep it.
-fn with_payload((key, message): (&u128, NewMessage)) -> u128 {
-    let digest = Sha256::new().chain_update(key.to_le_bytes()).chain_update(message.payload).finalize();
-    u128::from_le_bytes(digest.first_chunk().copied().unwrap_or_default())
+/// Hashes a key together with everything that a subscriber sees of its messages. A retry repeats all of that. A different message that
+/// reuses the key must not be dropped as a duplicate, because no history would keep it.
+fn with_messages<'m>(key: u128, messages: impl IntoIterator<Item = NewMessage<'m>>) -> u128 {
+    let mut digest = Sha256::new().chain_update(key.to_le_bytes());
+    for NewMessage { kind, payload, meta: MetaRef { user, name } } in messages {
+        digest.update([u8::from(kind == Kind::Text)]);
+        for field in [user.unwrap_or_default().as_bytes(), name.unwrap_or_default().as_bytes(), payload] {
+            digest.update((field.len() as u64).to_le_bytes());
+            digest.update(field);
+        }
+    }
+    u128::from_le_bytes(digest.finalize().first_chunk().copied().unwrap_or_default())
 }
 
 fn decode(frames: &[u8]) -> Vec<NewMessage<'_>> {
@@ -134,11 +141,12 @@ impl Publishes {
             Target::Absent(name, conn) => (*conn, None, scope_of(name)),
         };
         let is_final = channel.is_none_or(|id| bus.catalogue.is(id, |channel| channel.pattern == Pattern::PubSub));
+        let keyed_messages = options.message_keys.iter().zip(messages.clone());
         let claim = options.has_keys().then(|| Claim {
             scope,
             channel,
-            digest: options.idempotency_key.iter().zip(messages.clone()).map(with_payload).next(),
-            message_digests: options.message_keys.iter().zip(messages.clone()).map(with_payload).collect(),
+            digest: options.idempotency_key.map(|key| with_messages(key, messages.clone())),
+            message_digests: keyed_messages.map(|(key, message)| with_messages(*key, [message])).collect(),
             strict: options.strict_keys.cloned(),
             is_final,
         });
