@@ -12,3 +12,5 @@ pub(crate) const ESCAPES_SINCE: u8 = 13;
 pub(crate) const FORMAT_7_SINCE: u8 = 13;
 /// The assignment of only the first messages of a burst (`AssignmentRule::Pull` and `Request`).
 pub(crate) const PARTIAL_ASSIGNMENTS_SINCE: u8 = 13;
+/// A retry on a channel without a history reserves its key on the other nodes (`KeyMessage`).
+pub(crate) const KEY_RESERVATIONS_SINCE: u8 = 14;

@@ -329,6 +329,29 @@ fn records() -> super::records::RecordsPart {
 }
 
 #[test]
+fn messages_about_keys_keep_their_bytes() {
+    use wrs_storage::protocol::{NumberedKeys, StrictKeys, Verdict};
+
+    use super::keys::{Claim, KeyMessage, Settlement};
+
+    let numbered = Some(NumberedKeys { publisher: 300, floor: 4, sequences: [6][..].into() });
+    let claim = Claim {
+        scope: channel(),
+        channel: Some(channel()),
+        digest: Some(5),
+        message_digests: Vec::new(),
+        strict: Some(StrictKeys { numbered, resent_ms: Some(20) }),
+        is_final: false,
+    };
+    let samples = [
+        ("key Reserve", KeyMessage::Reserve(9, Box::new(claim))),
+        ("key Verdict", KeyMessage::Verdict(9, Verdict::Stored(0))),
+        ("key Release", KeyMessage::Release(9, Settlement::Unknown)),
+    ];
+    check_tagged(samples.into_iter().map(|(name, message)| (name, Unicast::from(message))).collect());
+}
+
+#[test]
 fn messages_about_feeds_keep_their_bytes() {
     let (feed, source) = (FeedKey(300), Row::of_source(&ChannelName::parse("room:a").unwrap()));
     let (user, occupant) =

@@ -18,6 +18,7 @@ use super::ephemeral::{CacheMiss, EphemeralBroadcast, EphemeralUnicast};
 use super::feeds::FeedMessage;
 use super::field::{Field, Sink, Tagged, read_after_tag};
 use super::history::HistoryNotice;
+use super::keys::KeyMessage;
 use super::macros::{table, tagged};
 use super::operator::OperatorMessage;
 use super::presence::{PresenceBroadcast, PresenceUnicast};
@@ -144,6 +145,11 @@ table! {
             [0x81] Limit(bytes)
             [0x82] ShardReplicated(epoch)
             [0x83] NodeReplicated(epoch)
+        }
+        Key(KeyMessage) {
+            [0xC4, 1] Reserve(round, claim)
+            [0xC4, 2] Verdict(round, verdict)
+            [0xC4, 3] Release(round, settlement)
         }
         Feed(FeedMessage) {
             [0xF0, 1] Positions(feed, positions)

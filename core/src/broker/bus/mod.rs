@@ -108,6 +108,7 @@ pub(super) enum Timer {
     Lingering,
     Releases,
     RecentKeys,
+    KeyRounds,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -5,6 +5,7 @@
 
 mod claims;
 mod keyed;
+mod retries;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -407,8 +408,10 @@ impl Publishes {
     }
 
     /// The node session has ended, so it is unknown whether the fenced channels stay. The adapters have ended their requests.
-    pub(in crate::broker) fn reset(&mut self) {
+    pub(in crate::broker) fn reset(&mut self, bus: &mut Bus) {
         self.held.clear();
+        self.claims.on_nodes_ended(bus, |_| true);
+        self.claims.retries.reset(bus);
     }
 
     fn remove(&mut self, key: Key) -> Option<Pending> {

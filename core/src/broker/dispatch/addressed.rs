@@ -96,6 +96,7 @@ impl Broker {
             Unicast::Wildcard(WildcardMessage::Read(..) | WildcardMessage::Values(..)) => {
                 self.store.on_unicast(bus, from, body)
             }
+            Unicast::Key(message) => self.requests.publishes.on_key_message(bus, from, message),
             Unicast::Feed(message) => self.session.feeds.on_message(bus, from, message),
             Unicast::Wildcard(message) => {
                 return self.clients.wildcards.on_message(bus, from, message).into();

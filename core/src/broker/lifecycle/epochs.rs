@@ -45,9 +45,9 @@ impl Broker {
         } = self;
         #[rustfmt::skip]
         let Requests {
-            rechecks,
+            rechecks, publishes,
             // Handled below.
-            openings: _, publishes: _, multicasts: _, statistics: _,
+            openings: _, multicasts: _, statistics: _,
             // They wait for a result or a timeout, and not for a particular node.
             control: _, relays: _, defines: _, deletes: _, expiries: _, unused: _, key_waiters: _,
         } = requests;
@@ -83,6 +83,7 @@ impl Broker {
             rechecks.on_nodes_ended(bus, &[*node]);
         }
         presence.on_nodes_ended(bus, &ended);
+        publishes.on_nodes_ended(bus);
         if bus.common.allows_ephemeral() {
             ephemeral.on_epoch_ended(bus, &ended);
         }
@@ -168,6 +169,7 @@ impl Broker {
             self.epoch.adoption.resume(bus, &mut self.store);
         }
         self.clients.wildcards.resume(bus);
+        self.requests.publishes.resume(bus);
         self.update_feeds(cx);
         self.schedule_steps(cx);
     }

@@ -142,7 +142,7 @@ impl Broker {
         // The node may have missed rechecks while it was cut off.
         rights.clear(bus, &settings.namespaces);
         let unfenced = bus.common.fences.reset();
-        publishes.reset();
+        publishes.reset(bus);
         self.on_unfenced(cx, unfenced);
         self.drop_history_queries(cx, None, Verdict::Absent);
         self.report_evictions(cx);

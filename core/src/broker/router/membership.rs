@@ -89,12 +89,15 @@ impl Membership {
     /// The address of a channel's owner, whose node may have another number of shards.
     pub(crate) fn owner_address(&self, channel: ChannelId) -> Option<(NodeSession, ShardId)> {
         let node_session = self.members.owner_node(channel)?;
-        let shards = if node_session == self.node_session {
-            self.shards
-        } else {
-            self.members.get(self.members.node_of(node_session)?)?.shards
-        };
-        Some((node_session, owner_shard(channel, shards)))
+        Some((node_session, owner_shard(channel, self.shards_of(node_session)?)))
+    }
+
+    /// The number of shards of this node, or of another live one.
+    pub(crate) fn shards_of(&self, node_session: NodeSession) -> Option<u16> {
+        if node_session == self.node_session {
+            return Some(self.shards);
+        }
+        Some(self.members.get(self.members.node_of(node_session)?)?.shards)
     }
 
     pub(crate) fn is_owner(&self, channel: ChannelId) -> bool {
@@ -125,12 +128,12 @@ impl Membership {
     /// The shard of this node that knows where a channel has subscribers. On the owner's node it is the owner.
     #[inline]
     pub(crate) fn directory(&self, channel: ChannelId) -> ShardId {
-        if self.shards == 1 {
-            return FIRST_SHARD;
-        }
-        // An adapter may pair two ephemeral channels by the last bit of their ids. A message to both then wakes only one shard.
-        let bits = if channel.is_hashed() { channel.bits() & !1 } else { channel.bits() };
-        owner_shard(ChannelId::from_bits(bits, ChannelId::GROUP_DIGITS_MAX), self.shards)
+        directory_among(self.shards, channel)
+    }
+
+    /// The address of a channel's directory on a live node.
+    pub(crate) fn directory_on(&self, node_session: NodeSession, channel: ChannelId) -> Option<ShardAddr> {
+        Some((node_session, directory_among(self.shards_of(node_session)?, channel)))
     }
 
     #[inline]
@@ -143,4 +146,14 @@ impl Membership {
     pub(crate) fn tracks_route(&self, channel: ChannelId) -> bool {
         self.is_first_shard() || self.is_directory(channel)
     }
+}
+
+#[inline]
+fn directory_among(shards: u16, channel: ChannelId) -> ShardId {
+    if shards == 1 {
+        return FIRST_SHARD;
+    }
+    // An adapter may pair two ephemeral channels by the last bit of their ids. A message to both then wakes only one shard.
+    let bits = if channel.is_hashed() { channel.bits() & !1 } else { channel.bits() };
+    owner_shard(ChannelId::from_bits(bits, ChannelId::GROUP_DIGITS_MAX), shards)
 }

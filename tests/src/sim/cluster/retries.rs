@@ -1,4 +1,4 @@
-//! Attempts with the same idempotency key that race on one node, on channels without a history.
+//! Attempts with the same idempotency key that race on one node or on several, on channels without a history.
 //!
 //! Each message arrives at most once, and it arrives if any attempt was confirmed. A refusal leaves the key unused.
 
@@ -17,7 +17,7 @@ struct Channel<'a> {
     stage: &'a Stage,
     id: String,
     token: String,
-    /// All attempts go to this node, on any of its shards.
+    /// All attempts without `resent` go to this node, on any of its shards.
     node: usize,
 }
 
@@ -42,11 +42,13 @@ impl<'a> Channel<'a> {
     async fn race(&self, number: u64, abandons: bool) -> Vec<u16> {
         let stage = self.stage;
         let key = if number.is_multiple_of(2) { format!("~{:022}.{number}.0", 1) } else { format!("own-{number}") };
-        let (line, header) =
-            (format!("POST /channels/{}/messages?keys=strict", self.id), format!("Idempotency-Key: {key}\r\n"));
+        let (header, retries_in_four) = (format!("Idempotency-Key: {key}\r\n"), stage.pick(&[0, 2, 3, 4]));
         let (spread, mut attempts) = (stage.pick(&[1, MILLI / 10, 2 * MILLI]), Vec::new());
         for _ in 0..2 + stage.below(3) {
-            attempts.push(stage.exchange(self.node, http_request(&line, &self.token, &header, &format!("m{number}"))));
+            let (node, resent) =
+                if stage.below(4) < retries_in_four { (stage.any_server(), "&resent=5") } else { (self.node, "") };
+            let line = format!("POST /channels/{}/messages?keys=strict{resent}", self.id);
+            attempts.push(stage.exchange(node, http_request(&line, &self.token, &header, &format!("m{number}"))));
             stage.sleep(stage.below(spread)).await;
             attempts.pop_if(|_| abandons && stage.below(2) == 0);
         }

@@ -13,4 +13,5 @@ mod expiry;
 mod lists;
 mod order;
 mod receipts;
+mod retries;
 mod wildcards;

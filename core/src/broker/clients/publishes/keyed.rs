@@ -10,8 +10,9 @@ use bytes::BytesMut;
 use sha2::{Digest, Sha256};
 use wrs_storage::protocol::{Refusal, Verdict};
 
+use super::claims::Claimant;
 use super::{Pending, Publishes, Sent, Stage, refuse};
-use crate::base::id::{ChannelId, ConnId, ShardId};
+use crate::base::id::{ChannelId, ConnId, NodeSession, ShardAddr, ShardId};
 use crate::base::name::ChannelName;
 use crate::base::serial_map::SerialMap;
 use crate::broker::bus::Bus;
@@ -25,7 +26,7 @@ use crate::codec::meta::MetaRef;
 use crate::model::pattern::Pattern;
 use crate::model::refusal::PublishError;
 use crate::model::storage::StorageError;
-use crate::peer_message::keys::{Claim, KeyCommand, Settlement};
+use crate::peer_message::keys::{Claim, KeyCommand, KeyMessage, Settlement};
 use crate::peer_message::{NodeCommand, Ticket};
 use crate::telemetry::metrics::Limit;
 
@@ -155,7 +156,8 @@ impl Publishes {
 
         // A claim cannot be taken back, so this comes first.
         let bytes = messages.clone().map(|message| message.meta.encoded_len(message.payload.len())).sum::<usize>();
-        let may_wait = is_behind || claim.is_some() && !(decides && is_final);
+        let is_immediate = |claim| decides && self.claims.decides_at_once(bus, claim);
+        let may_wait = is_behind || !claim.as_ref().is_none_or(is_immediate);
         let Ok(charge) = may_wait.then(|| bus.env.memory.try_charge(size_of::<Waiting>() + bytes)).transpose() else {
             bus.limit_reached(Limit::ClientMemory);
             refuse(bus, tag, PublishError::MemoryExhausted);
@@ -164,7 +166,7 @@ impl Publishes {
 
         let verdict = match &claim {
             None => Some(Verdict::New),
-            Some(claim) if decides => self.claims.decide(bus, (bus.shard(), ticket), claim),
+            Some(claim) if decides => self.claims.decide(bus, Claimant::Publisher(bus.shard(), ticket), claim),
             Some(claim) => {
                 bus.send_to_directory(scope, NodeCommand::Keys(KeyCommand::Claim(ticket, Box::new(claim.clone()))));
                 None
@@ -186,11 +188,32 @@ impl Publishes {
     /// Returns the receipts that are due.
     pub(in crate::broker) fn on_key_command(&mut self, bus: &mut Bus, from: ShardId, command: KeyCommand) -> Vec<Sent> {
         match command {
-            KeyCommand::Claim(ticket, claim) => self.claims.on_claim(bus, (from, ticket), &claim),
-            KeyCommand::Settle(claim, settlement) => self.claims.settle(bus, &claim, settlement),
+            KeyCommand::Claim(ticket, claim) => self.claims.on_claim(bus, Claimant::Publisher(from, ticket), &claim),
+            KeyCommand::Settle(ticket, claim, settlement) => {
+                if !self.claims.retries.settle(bus, (from, ticket), settlement) {
+                    self.claims.settle(bus, &claim, settlement);
+                }
+            }
             KeyCommand::Decided(ticket, verdict) => return self.on_decided(bus, Key(ticket.0), verdict),
         }
         Vec::new()
+    }
+
+    pub(in crate::broker) fn on_key_message(&mut self, bus: &mut Bus, from: ShardAddr, message: KeyMessage) {
+        self.claims.on_message(bus, from, message);
+    }
+
+    pub(in crate::broker) fn on_nodes_ended(&mut self, bus: &mut Bus) {
+        let live: Vec<NodeSession> = bus.members().live_sessions().collect();
+        self.claims.on_nodes_ended(bus, |node| !live.contains(&node));
+    }
+
+    pub(in crate::broker) fn resume(&mut self, bus: &mut Bus) {
+        self.claims.retries.resume(bus);
+    }
+
+    pub(in crate::broker) fn expire_key_rounds(&mut self, bus: &mut Bus) {
+        self.claims.retries.on_timer(bus);
     }
 
     pub(in crate::broker) fn expire_keys(&mut self, bus: &mut Bus) {
@@ -269,7 +292,8 @@ impl Publishes {
                 Some(refused) if refused >= messages => Settlement::Refused,
                 _ => Settlement::Unknown,
             };
-            bus.send_to_directory(claim.scope, NodeCommand::Keys(KeyCommand::Settle(Box::new(claim), settlement)));
+            let (scope, command) = (claim.scope, KeyCommand::Settle(Ticket(key.0), Box::new(claim), settlement));
+            bus.send_to_directory(scope, NodeCommand::Keys(command));
         }
         true
     }
