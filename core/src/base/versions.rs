@@ -14,3 +14,7 @@ pub(crate) const FORMAT_7_SINCE: u8 = 13;
 pub(crate) const PARTIAL_ASSIGNMENTS_SINCE: u8 = 13;
 /// A retry on a channel without a history reserves its key on the other nodes (`KeyMessage`).
 pub(crate) const KEY_RESERVATIONS_SINCE: u8 = 14;
+/// A node that stops without a successor waits for the feeds and webhooks of all shards (`Unicast::Flush`).
+pub(crate) const FLUSHES_SINCE: u8 = 14;
+/// The stored markers by which a durable feed learns that sources in memory were lost.
+pub(crate) const FEED_MARKERS_SINCE: u8 = 14;

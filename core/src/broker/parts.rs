@@ -37,6 +37,7 @@ use super::cluster::epochs::Epochs;
 use super::cluster::rebalance::{Adoption, Release};
 use super::cluster::summaries::Summaries;
 use super::consumers::feeds::Feeds;
+use super::consumers::flush::Flush;
 use super::consumers::readers::Readers;
 use super::consumers::wildcards::Wildcards;
 use super::directory::departures::Departures;
@@ -160,6 +161,7 @@ pub(super) struct SessionParts {
     pub(super) ephemeral: EphemeralChannels,
     pub(super) presence: Presence,
     pub(super) feeds: Feeds,
+    pub(super) flush: Flush,
     pub(super) imports: Imports,
 }
 

@@ -64,6 +64,8 @@ pub(crate) enum FeedMessage {
     List(FeedKey, u64, Option<Box<Row>>, usize),
     /// The response, and whether more rows follow.
     Listed(u64, Vec<(Row, Occupant)>, bool),
+    /// To shard 0 of the same node: the sender has had messages for the feed in memory.
+    SourceInMemory(FeedKey),
 }
 
 struct_fields! {

@@ -93,6 +93,9 @@ table! {
         [0xB0, 5] BridgeQuery(name: ChannelName)
         /// From the owner: the channel's subscribers need not wait any longer.
         [0xB0, 6] BridgeReady(name: ChannelName)
+        /// From a node that stops: asks for `Flushed` once no message in memory waits for the shard's feeds, or for its webhooks.
+        [0xC5, 1] Flush(ticket: u64, is_for_webhooks: bool)
+        [0xC5, 2] Flushed(ticket: u64)
         /// To shard 0 of the other nodes: the subscriber counts and last uses of some channels.
         [0xD0, 1] Usage(list: Vec<Usage>)
         /// To a channel's owner: subscribers that count towards a new client limit.
@@ -159,6 +162,7 @@ table! {
             [0xF0, 5] Changed(feed, rows)
             [0xF0, 6] List(feed, ticket, after, limit)
             [0xF0, 7] Listed(ticket, rows, more)
+            [0xF0, 8] SourceInMemory(feed)
         }
     }
 

@@ -547,6 +547,11 @@ impl Control {
         self.cluster.begin_handover(now);
     }
 
+    /// Whether the siblings have drained, and no other node needs this node's histories.
+    pub(super) fn is_ready_to_leave(&self) -> bool {
+        self.drained >= self.applied.len() && !self.is_leaving && self.cluster.has_handed_over()
+    }
+
     /// Called when this shard has drained. Starts leaving the cluster once the siblings have drained too, and either the other nodes
     /// have this node's histories or the time for that has run out (`is_up`). Returns whether this call started the departure.
     pub(super) fn leave_if_ready(&mut self, io: &mut Io, is_up: bool) -> bool {

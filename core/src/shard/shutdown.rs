@@ -1,7 +1,10 @@
 //! Performs a shard's graceful shutdown, or *drain*, through the phases that `drain.rs` defines.
 //!
 //! The shard reports that it is not ready, closes its clients in batches, stops listening, and aborts the connections that remain near
-//! the deadline. Shard 0 stops last: it waits for its *siblings*, the node's other shards, and for the node to leave the cluster.
+//! the deadline. Shard 0 stops last: it waits for its *siblings*, the node's other shards, for feeds and webhooks to take the messages in
+//! memory, and for the node to leave the cluster.
+
+use std::time::Duration;
 
 use super::close_batches::CloseBatches;
 use super::dispatch::Dispatcher;
@@ -12,12 +15,18 @@ use crate::base::time::Time;
 use crate::context;
 use crate::effect::Effect;
 use crate::peer_message::NodeCommand;
-use crate::protocol::{self, adapter::NodeEvent};
+use crate::protocol::{self, adapter::NodeEvent, io::Io};
+use crate::settings::Config;
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Gauge;
 
 /// The most connections that one iteration aborts, while the drain has time left.
 pub(super) const ABORTS_PER_ITERATION: usize = 1_024;
+
+/// The time from [`Step::LastCall`] to the end of the drain.
+fn last_call_margin(config: &Config) -> Duration {
+    config.discard_timeout.min(config.drain_timeout / 4)
+}
 
 impl Dispatcher<'_> {
     /// Handles `Input::Drain`. Does nothing if the drain has already started.
@@ -127,7 +136,7 @@ impl Dispatcher<'_> {
     fn close_last_batch(&mut self, until: Time) {
         let io = &mut self.io;
         io.cx.out.emit(Effect::StopListening);
-        let last_call = until - io.cx.config.discard_timeout.min(io.cx.config.drain_timeout / 4);
+        let last_call = until - last_call_margin(io.cx.config);
         *self.drain = Drain::Until { until, next: Some((last_call, Step::LastCall)) };
         io.cx.env.phase = context::Phase::Draining;
         self.adapters.on_node(io, NodeEvent::Draining);
@@ -136,7 +145,7 @@ impl Dispatcher<'_> {
     /// Stops the shard once its last connection has closed. Shard 0 also waits until the node has left the cluster.
     #[cold]
     pub(super) fn stop_if_drained(&mut self) {
-        let Drain::Until { next, .. } = *self.drain else { return };
+        let Drain::Until { until, next } = *self.drain else { return };
         if !self.io.transport.is_empty() || self.io.services.has_deferred_tasks() {
             return;
         }
@@ -147,6 +156,12 @@ impl Dispatcher<'_> {
             return;
         }
         if let Some(control) = &mut self.control {
+            // This is later than `Step::Abort`, because one vanished client holds the flush back until then.
+            let deadline = until - last_call_margin(self.io.cx.config) / 2;
+            let Io { broker, cx, .. } = &mut self.io;
+            if control.is_ready_to_leave() && !broker.has_left() && !broker.flush_consumers(cx, deadline) {
+                return;
+            }
             if control.leave_if_ready(&mut self.io, is_up) {
                 self.settle();
             }

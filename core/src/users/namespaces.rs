@@ -372,6 +372,12 @@ impl Namespaces {
         names.find(|name| self.get(name).is_some_and(|namespace| namespace.settings.shared) == is_shared)
     }
 
+    /// Whether first use creates a history in memory in a namespace that a feed collects from.
+    pub(crate) fn has_source_in_memory(&self, feed: &Feed) -> bool {
+        let mut on_use = feed.channels.iter().filter_map(|pattern| self.get(pattern.namespace())?.on_use.as_ref());
+        on_use.any(|channel| channel.history.is_some() && channel.has_primary())
+    }
+
     pub(super) fn check_engine(&self, has_engine: bool) -> Result<(), String> {
         match self.first_shared() {
             Some(name) if !has_engine => Err(format!("{name}.shared: requires WRS_ENGINE")),

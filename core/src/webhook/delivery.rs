@@ -241,6 +241,13 @@ impl Delivery {
         }
     }
 
+    /// Stops waiting for a batch to fill. Returns whether it did wait, so that the caller should determine the next step.
+    pub(crate) fn stop_gathering(&mut self, now: Time) -> bool {
+        let Stage::Gathering(until, _) = &mut self.stage else { return false };
+        *until = now;
+        true
+    }
+
     /// Postpones the request until the given time, because there is no capacity for it now.
     pub(crate) fn postpone(&mut self, until: Time) {
         self.stage = Stage::Waiting(until);

@@ -134,7 +134,9 @@ fn messages_survive_kills(runtime: &Runtime, nodes: usize) {
     let (mut consumer, confirmed) = (Consumer::default(), confirmed.into_inner().unwrap());
     until("the feed has every confirmed message", || {
         let (mut copies, mut ends) = (BTreeMap::new(), BTreeMap::new());
-        for record in &consumer.catch_up(&cluster).records {
+        // A kill can lose the histories of `brief`, which are in memory.
+        let is_loss = |record: &Value| record["name"] == "wrs.feed.gap" && record["source"].is_null();
+        for record in consumer.catch_up(&cluster).records.iter().filter(|record| !is_loss(record)) {
             let [source, cursor] =
                 ["channel", "cursor"].map(|field| record["source"][field].as_str().unwrap().to_owned());
             let (offset, end) =

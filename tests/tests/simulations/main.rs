@@ -11,6 +11,7 @@ mod differential_simulation;
 mod durable_simulation;
 mod endless_load_simulation;
 mod feed_simulation;
+mod flush_simulation;
 mod history_simulation;
 mod limits_simulation;
 mod multicast_simulation;

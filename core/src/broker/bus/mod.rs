@@ -104,6 +104,7 @@ pub(super) enum Timer {
     Conversions,
     MessageRates,
     Feeds,
+    Flush,
     Wildcards,
     Lingering,
     Releases,

@@ -96,6 +96,10 @@ impl Broker {
             Unicast::Wildcard(WildcardMessage::Read(..) | WildcardMessage::Values(..)) => {
                 self.store.on_unicast(bus, from, body)
             }
+            Unicast::Flush(ticket, is_for_webhooks) => {
+                self.session.flush.on_request(bus, from, ticket, is_for_webhooks)
+            }
+            Unicast::Flushed(ticket) => self.session.flush.on_response(bus, from, ticket),
             Unicast::Key(message) => self.requests.publishes.on_key_message(bus, from, message),
             Unicast::Feed(message) => self.session.feeds.on_message(bus, from, message),
             Unicast::Wildcard(message) => {

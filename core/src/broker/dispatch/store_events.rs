@@ -62,6 +62,7 @@ impl Broker {
                 self.session.feeds.on_committed(bus, &mut self.store, channel, &batch)
             }
             StoreEvent::Recorded(feed, records) => self.session.feeds.count_records(feed, records),
+            StoreEvent::Marker(feed, result) => self.session.feeds.on_marker_result(bus, feed, result),
             StoreEvent::Backlog => self.session.feeds.on_backlog(bus),
             StoreEvent::Awaited(channel, asked, is_awaited) => self.finish_expiry(cx, channel, asked, is_awaited),
             StoreEvent::Watch(event) => self.clients.wildcards.on_store_event(bus, &mut self.store, event),

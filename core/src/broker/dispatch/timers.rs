@@ -78,6 +78,7 @@ impl Broker {
                 self.clients.releases.on_timer();
                 self.apply_releases(cx);
             }
+            Timer::Flush => self.continue_flush(cx),
             Timer::KeyRounds => self.requests.publishes.expire_key_rounds(bus),
             Timer::RecentKeys => self.requests.publishes.expire_keys(bus),
             Timer::Occupancy => self.session.ephemeral.on_occupancy_timer(),

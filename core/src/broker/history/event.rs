@@ -12,7 +12,7 @@ use super::page::StoredBatch;
 use super::{NumberedBatch, ShardAddr};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::cursor::Cursor;
-use crate::base::id::ChannelId;
+use crate::base::id::{ChannelId, NodeSession};
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::model::feed::FeedKey;
@@ -48,11 +48,22 @@ pub(in crate::broker) enum StoreEvent {
     Committed(ChannelId, StoredBatch),
     /// A feed has stored this many records together with their messages.
     Recorded(FeedKey, u64),
+    Marker(FeedKey, MarkerResult),
     /// A feed's backlog has changed.
     Backlog,
     /// Whether feeds wait for messages of a channel that was unused at this time. The flag is also true if the store cannot tell.
     Awaited(ChannelId, Time, bool),
     Watch(WatchEvent),
+}
+
+/// The result of a request about a feed's markers, which show the nodes that can have messages for it in memory.
+#[derive(Debug)]
+pub(in crate::broker) enum MarkerResult {
+    /// Each marker's node and epoch.
+    Listed(Vec<(NodeSession, u64)>),
+    Written,
+    /// A write may still have taken effect.
+    Failed,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -65,7 +65,7 @@ impl Broker {
             // Handled below.
             postponed: _, departures: _,
             // They wait for no other node, or catch up when the next epoch is open.
-            fence_requests: _, imports: _,
+            fence_requests: _, imports: _, flush: _,
         } = session;
         let bus = &mut shared.bus(cx);
         let ended: Vec<NodeSession> = before
@@ -90,10 +90,10 @@ impl Broker {
         bus.router.authority.begin(bus.epoch());
         bus.router.pending_assignments.hold(true);
         epochs.on_epoch_ended();
+        feeds.on_epoch_ended(bus, store, &ended);
         store.on_epoch_ended(bus, retired);
         *epoch = EpochParts::begin(bus);
         webhooks.on_epoch_ended(bus, store);
-        feeds.on_epoch_ended();
         wildcards.on_epoch_ended(bus);
         fencing.on_epoch_ended(bus);
         let unfenced = bus.common.fences.on_nodes_ended(&ended);

@@ -1,8 +1,10 @@
-//! Lends the feeds the parts that they use.
+//! Lends the feeds, and their flush at a stop, the parts that they use.
 
+use crate::base::time::Time;
 use crate::broker::Broker;
 use crate::broker::bus::Bus;
 use crate::broker::consumers::feeds::{Feeds, Parts};
+use crate::broker::consumers::flush;
 use crate::broker::parts::SessionParts;
 use crate::broker::store;
 use crate::context::Cx;
@@ -10,9 +12,9 @@ use crate::telemetry::event::Event;
 
 impl Broker {
     pub(in crate::broker) fn with_feeds(&mut self, cx: &mut Cx, run: impl FnOnce(&mut Feeds, &mut Bus, &mut Parts)) {
-        let Broker { shared, store, retired, session, .. } = self;
+        let Broker { shared, store, retired, session, settings, .. } = self;
         let SessionParts { feeds, presence, .. } = session;
-        run(feeds, &mut shared.bus(cx), &mut Parts { store, presence, retired });
+        run(feeds, &mut shared.bus(cx), &mut Parts { store, presence, retired, namespaces: &settings.namespaces });
         // They may have retired something.
         self.schedule_steps(cx);
     }
@@ -20,6 +22,17 @@ impl Broker {
     /// Whether this shard must not stop yet, because it has to pass on the occupancy of a feed.
     pub(crate) fn is_handing_over_feeds(&self) -> bool {
         self.session.feeds.is_handing_over(self.members(), self.addr().0)
+    }
+
+    /// On shard 0 of a node whose clients are gone: lets feeds and webhooks take the messages that wait in memory. Returns whether that
+    /// has ended, which it does by `deadline`.
+    pub(crate) fn flush_consumers(&mut self, cx: &mut Cx, deadline: Time) -> bool {
+        self.session.flush.run(&mut self.shared.bus(cx), &self.store, deadline)
+    }
+
+    pub(in crate::broker) fn continue_flush(&mut self, cx: &mut Cx) {
+        let Broker { shared, store, webhooks, session: SessionParts { feeds, flush, .. }, .. } = self;
+        flush.on_timer(&mut shared.bus(cx), &mut flush::Parts { store, feeds, webhooks });
     }
 
     pub(in crate::broker) fn warn_about_feed_sources(&self, cx: &mut Cx) {

@@ -73,7 +73,7 @@ impl Broker {
         let SessionParts {
             epochs, feeds, presence, imports,
             // Their next step finds that the channel is gone, or they know no channel of the catalogue.
-            fencing: _, fence_requests: _, postponed: _, departures: _, ephemeral: _,
+            fencing: _, fence_requests: _, postponed: _, departures: _, ephemeral: _, flush: _,
         } = session;
         let bus = &mut shared.bus(cx);
         // After a conversion the name still has a channel, so its clients must retry instead of giving up.

@@ -6,7 +6,7 @@
 
 use super::{HistoryStore, Kind, StoredOccupancy, memory};
 use crate::base::cursor::Cursor;
-use crate::base::id::ChannelId;
+use crate::base::id::{ChannelId, NodeSession};
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
@@ -18,6 +18,12 @@ use crate::peer_message::engine::BacklogMessage;
 /// Identifies a source in [`HistoryStore::confirm`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::broker) struct SourceId(Source);
+
+impl SourceId {
+    pub(in crate::broker) fn is_in_memory(self) -> bool {
+        matches!(self.0, Source::Memory(_))
+    }
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Source {
@@ -34,7 +40,43 @@ pub(in crate::broker) fn occupancy(bus: &Bus, feed: ChannelId) -> Option<StoredO
     }
 }
 
+/// Whether a feed outlasts the memory of all nodes, and can have sources that do not.
+pub(in crate::broker) fn outlasts_sources(bus: &Bus, feed: ChannelId) -> bool {
+    Kind::of(bus.catalogue, feed) == Kind::Disk
+}
+
+/// Whether a channel's history ends with the last node that has a copy.
+pub(in crate::broker) fn ends_with_nodes(bus: &Bus, channel: ChannelId) -> bool {
+    Kind::of(bus.catalogue, channel) == Kind::Memory
+}
+
 impl HistoryStore {
+    /// Whether this cluster stores a feed. Only such a feed can have sources in memory.
+    pub(in crate::broker) fn has_own_feeds(&self) -> bool {
+        !self.backlogs.is_empty()
+    }
+
+    /// Whether a source in memory has messages that a feed has not taken.
+    pub(in crate::broker) fn is_behind_in_memory(&self, feed: FeedKey) -> bool {
+        self.backlogs.get(&feed).is_some_and(memory::Backlog::is_behind)
+    }
+
+    /// [`StoreEvent::Marker`] follows.
+    pub(in crate::broker) fn list_markers(&mut self, bus: &mut Bus, feed: FeedKey) {
+        self.disk.list_markers(bus, feed);
+    }
+
+    /// Stores a node's marker with this epoch, or removes it. [`StoreEvent::Marker`] follows.
+    pub(in crate::broker) fn set_marker(
+        &mut self,
+        bus: &mut Bus,
+        feed: FeedKey,
+        node: NodeSession,
+        epoch: Option<u64>,
+    ) {
+        self.disk.set_marker(bus, feed, node, epoch);
+    }
+
     pub(in crate::broker) fn add_feed(&mut self, bus: &mut Bus, id: ChannelId, feed: &Feed) {
         match Kind::of(bus.catalogue, id) {
             Kind::Memory | Kind::Disk => _ = self.backlogs.insert(feed.key, memory::Backlog::new(feed.key)),
@@ -130,9 +172,7 @@ impl HistoryStore {
 
     /// Whether a feed should continue at once instead of gathering messages.
     pub(in crate::broker) fn is_behind(&self, feed: FeedKey) -> bool {
-        self.backlogs.get(&feed).is_some_and(memory::Backlog::is_behind)
-            || self.disk.has_confirmed_backlog(feed)
-            || self.redis.is_behind(feed)
+        self.is_behind_in_memory(feed) || self.disk.has_confirmed_backlog(feed) || self.redis.is_behind(feed)
     }
 
     /// The number of messages that a feed has not confirmed.

@@ -99,6 +99,11 @@ impl HistoryStore {
         self.redis.reset(bus);
     }
 
+    /// On shard 0: whether all nodes have finished the handover of an epoch.
+    pub(in crate::broker) fn is_replicated(&self, epoch: u64) -> bool {
+        self.memory.is_complete(epoch)
+    }
+
     /// On shard 0: whether all histories have had their replicas at some time since this node became live.
     pub(in crate::broker) fn was_replicated(&self) -> bool {
         self.memory.was_complete()

@@ -30,7 +30,7 @@ pub(super) use channels::*;
 use consumers::Consumers;
 use disk::Disk;
 pub(crate) use disk::messages::address;
-pub(super) use feeds::{SourceId, occupancy};
+pub(super) use feeds::{SourceId, ends_with_nodes, occupancy, outlasts_sources};
 use memory::Memory;
 use redis::Redis;
 pub(super) use redis::definitions::AppliedDefinitions;

@@ -150,6 +150,8 @@ events! {
     Warn "latest-value-evicted" LatestValueEvicted { limit: u64 }
     /// This node stops before it has handed over all of its histories.
     Warn "history-handover-incomplete" HistoryHandoverIncomplete
+    /// This node stops before feeds and webhooks have taken all messages that wait for them in memory.
+    Warn "history-flush-incomplete" HistoryFlushIncomplete
     /// A port of `WRS_LISTEN` is open.
     Info "listener-started" ListenerStarted { url: String }
     /// A port of `WRS_LISTEN` has closed `times` connections for this reason, the last one from the address `from`.

@@ -49,6 +49,7 @@ pub mod engine_leases;
 pub mod event_reader;
 pub mod evictions;
 pub mod flow;
+pub mod flushes;
 pub mod handovers;
 pub mod histories;
 pub mod iteration;

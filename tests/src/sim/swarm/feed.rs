@@ -73,6 +73,14 @@ impl Feed {
         if !frame["event"].is_null() {
             return Ok(());
         }
+        if frame["name"] == "wrs.feed.gap" && frame["source"].is_null() {
+            // Permitted by docs/feeds.md#when-a-node-stops-or-fails: a failure, or a stop that cannot finish, can cause this record.
+            ensure!(
+                app.timeline.may_repeat(Feature::Memory, &(0..app.stage.now())),
+                "no node has ended before {frame}"
+            );
+            return Ok(());
+        }
         let name = text(&frame["source"]["channel"]);
         let source = app.channels.iter().find(|channel| channel.spec.name == name && channel.spec.has(Feature::Feed));
         let source = source.ok_or_else(|| format!("{frame} is not from a source"))?;

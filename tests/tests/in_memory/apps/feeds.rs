@@ -197,6 +197,80 @@ fn a_webhook_gets_the_messages_of_a_source_that_expires_and_is_created_again() {
     assert_ne!(cursors[0], cursors[1]);
 }
 
+fn create_queue(app: &mut App, size: usize) {
+    let settings = json!({"pattern": "work-queue", "queue": {"size": size}, "feed": {"channels": "room:*"}});
+    app.manage("PUT", FEED, &settings.to_string());
+    app.wait(MOMENT);
+}
+
+#[test]
+fn a_stop_waits_for_a_feed_but_only_until_its_timeout() {
+    for (size, is_disk_back, is_complete) in [(10, true, true), (10, false, false), (1, true, false)] {
+        let mut app = start(json!({"history": true}), &[]);
+        create_queue(&mut app, size);
+        app.node.holds_storage = true;
+        for source in ["room:a", "room:b", "room:c"] {
+            publish(&mut app, source, "hi");
+        }
+        app.node.drain();
+        app.node.run_for(SECOND);
+        assert_eq!(app.node.stopped, 1);
+        app.node.holds_storage = !is_disk_back;
+        app.node.run_for(SECOND);
+        assert_eq!(app.node.stopped == 2, is_complete);
+        app.node.run_for(Duration::from_millis(7_900));
+        assert_eq!((app.node.stopped, app.node.log.contains(&"history-flush-incomplete")), (2, !is_complete));
+    }
+}
+
+#[test]
+fn a_vanished_client_leaves_time_for_a_feed() {
+    let mut app = start(json!({"history": true}), &[]);
+    create_queue(&mut app, 10);
+    let vanished = app.send("GET", "/channels/room:a/events", API_TOKEN, "", "");
+    app.node.stall(vanished);
+    app.node.holds_storage = true;
+    publish(&mut app, "room:a", "hi");
+    app.node.drain();
+    app.node.run_for(Duration::from_millis(9_300));
+    assert!(app.node.is_closed(vanished) && app.node.stopped == 1);
+    app.node.holds_storage = false;
+    app.node.run_for(Duration::from_millis(100));
+    assert_eq!((app.node.stopped, app.node.log.contains(&"history-flush-incomplete")), (2, false));
+}
+
+#[test]
+fn a_stop_does_not_wait_for_the_messages_of_durable_sources() {
+    let mut app = start(json!({"history": true, "durable": true}), &[]);
+    create_queue(&mut app, 1);
+    for _ in 0..3 {
+        publish(&mut app, "room:a", "hi");
+    }
+    app.node.drain();
+    app.node.run_for(MOMENT);
+    assert_eq!(app.node.stopped, 2);
+}
+
+#[test]
+fn a_stop_sends_the_incomplete_batch_of_a_webhook_but_does_not_retry_it() {
+    for response in [200, 500] {
+        let mut app = start(json!({"history": true}), &[]);
+        publish(&mut app, "room:a", "before");
+        let hook = json!({"url": "https://receiver.example/", "verify": false, "batch": {"size": 10, "delay": "30s"}});
+        app.manage("POST", "/channels/room:a/hooks", &hook.to_string());
+        publish(&mut app, "room:a", "last");
+        app.node.run_for(MOMENT);
+        assert!(app.node.calls.is_empty());
+        app.node.drain();
+        app.node.run_for(MOMENT);
+        let call = app.node.calls.pop_front().unwrap();
+        assert!(app.node.stopped == 1 && String::from_utf8_lossy(&call.request.bytes[1]).contains("last"));
+        app.node.respond(&call, status(response));
+        app.node.run_for(MOMENT);
+        assert_eq!(app.node.stopped, 2);
+    }
+}
+
 /// Accepts the requests of a raw webhook while Ada joins `room:a`. Returns their bodies, each with only the name of its source.
 fn raw_bodies_of_a_join(app: &mut App, mut hook: Value) -> Vec<Value> {
     hook["url"] = "https://receiver.example/".into();

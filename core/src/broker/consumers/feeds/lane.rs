@@ -8,23 +8,25 @@ use std::sync::Arc;
 use super::Parts;
 use super::collector::Collector;
 use super::handover::Handover;
+use super::markers::{Markers, Witness};
 use super::outbox::{Origin, Outbox};
 use super::registry::Registry;
 use super::reporter::Reporter;
 use super::rows::Rows;
 use crate::auth::identity::Identity;
-use crate::base::id::ChannelId;
+use crate::base::id::{ChannelId, FIRST_SHARD};
 use crate::base::name::ChannelName;
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Key, ShardAddr};
 use crate::broker::bus::retired::Retired;
+use crate::broker::history::event::MarkerResult;
 use crate::broker::history::page::StoredBatch;
-use crate::broker::store::HistoryStore;
+use crate::broker::store::{self, HistoryStore};
 use crate::model::feed::Feed;
 use crate::model::occupancy::{OccupancyPage, Row};
 use crate::model::storage::StorageError;
-use crate::peer_message::feeds::{Report, Watch};
+use crate::peer_message::feeds::{FeedMessage, Report, Watch};
 
 #[derive(Debug)]
 pub(super) struct Lane {
@@ -40,10 +42,15 @@ pub(super) struct Lane {
     /// `None` if there is no reporter, or this shard is neither the feed's primary nor its standby.
     collector: Option<Collector>,
     handover: Handover,
+    /// `Some` on shard 0, for a durable feed of messages.
+    markers: Option<Markers>,
+    /// Whether shard 0 needs to learn of a source in memory, and has not learned of one from this shard.
+    reports_memory: bool,
 }
 
 impl Lane {
     pub(super) fn new(bus: &Bus, id: ChannelId, feed: &Arc<Feed>) -> Self {
+        let needs_markers = feed.events.message && store::outlasts_sources(bus, id);
         Lane {
             id,
             name: bus.catalogue.name_of(id).map(ChannelName::to_string).unwrap_or_default(),
@@ -53,6 +60,8 @@ impl Lane {
             reporter: feed.events.follows_subscribers().then(|| Reporter::new(bus, id, feed)),
             collector: None,
             handover: Handover::default(),
+            markers: (needs_markers && bus.is_first_shard()).then(Markers::default),
+            reports_memory: needs_markers,
         }
     }
 
@@ -130,10 +139,49 @@ impl Lane {
             };
             self.outbox.push_waiting(bus, source, &waiting);
         }
+        let markers = self.step_markers(bus, parts);
         let (next_batch, has_room) = (self.outbox.send(bus), self.outbox.has_room(bus));
-        let deadlines =
-            [handover, reports, changes, next_batch, parts.store.advance_backlog(bus, self.feed.key, has_room)];
+        let deadlines = [
+            handover,
+            reports,
+            changes,
+            markers,
+            next_batch,
+            parts.store.advance_backlog(bus, self.feed.key, has_room),
+        ];
         deadlines.into_iter().fold(None, earlier)
+    }
+
+    fn step_markers(&mut self, bus: &mut Bus, parts: &mut Parts) -> Option<Time> {
+        let feed = self.feed.key;
+        // A namespace shows that before the first message. A channel with its own settings does not.
+        let is_expected = || self.markers.is_some() && parts.namespaces.has_source_in_memory(&self.feed);
+        if self.reports_memory
+            && (self.outbox.had_source_in_memory() || parts.store.is_behind_in_memory(feed) || is_expected())
+        {
+            self.reports_memory = false;
+            bus.unicast(None, (bus.node_session(), FIRST_SHARD), FeedMessage::SourceInMemory(feed));
+        }
+        self.markers.as_mut()?.step(bus, parts.store, feed, &self.outbox)
+    }
+
+    pub(super) fn markers(&self) -> Option<&Markers> {
+        self.markers.as_ref()
+    }
+
+    pub(super) fn markers_mut(&mut self) -> Option<&mut Markers> {
+        self.markers.as_mut()
+    }
+
+    pub(super) fn on_marker_result(&mut self, bus: &Bus, witness: &Witness, result: MarkerResult) {
+        if let Some(markers) = &mut self.markers {
+            markers.on_result(bus, witness, &mut self.outbox, result);
+        }
+    }
+
+    /// Whether the feed has yet to store messages that only this shard's memory has.
+    pub(super) fn awaits_messages_in_memory(&self, store: &HistoryStore) -> bool {
+        store.is_behind_in_memory(self.feed.key) || self.outbox.has_records_from_memory()
     }
 
     /// The feed's name, its records, its lost messages, and the messages that wait for it.
@@ -187,7 +235,7 @@ impl Lane {
         let feed = self.feed.key;
         let was_limited = self.outbox.finish(bus, result, |origin| match origin {
             Origin::Source(source, cursor) => store.confirm(bus, feed, source, cursor),
-            Origin::Change => {}
+            Origin::Change | Origin::Loss => {}
         });
         if result.is_err() {
             store.refresh_lag(bus, feed);

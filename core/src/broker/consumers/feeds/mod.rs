@@ -13,6 +13,7 @@
 //! | `handover` | passes on what a former collector knew |
 //! | `rows` | the set of subscribers that reporters and collectors keep |
 //! | `listings` | requests for a page of the feed's occupancy |
+//! | `markers` | on shard 0: finds out that sources in memory were lost |
 //! | `expiry` | whether waiting messages keep a source from expiring |
 
 mod collector;
@@ -21,6 +22,7 @@ pub(in crate::broker) mod expiry;
 mod handover;
 mod lane;
 mod listings;
+mod markers;
 
 mod outbox;
 mod registry;
@@ -38,6 +40,7 @@ use crate::base::time::{Time, earlier};
 use crate::broker::bus::interface::{Key, ShardAddr, Tag};
 use crate::broker::bus::retired::Retired;
 use crate::broker::bus::{Bus, Timer};
+use crate::broker::history::event::MarkerResult;
 use crate::broker::history::page::StoredBatch;
 use crate::broker::presence::Presence;
 use crate::broker::router::Sender;
@@ -49,8 +52,10 @@ use crate::model::row_set::RowPage;
 use crate::model::storage::StorageError;
 use crate::peer_message::feeds::FeedMessage;
 use crate::telemetry::metrics::Metrics;
+use crate::users::namespaces::Namespaces;
 use lane::Lane;
 use listings::Listings;
+use markers::{Markers, Witness};
 
 /// How long records and changes are batched before they are sent.
 const GATHER: Duration = Duration::from_millis(2);
@@ -71,6 +76,7 @@ pub(in crate::broker) struct Parts<'a> {
     pub(in crate::broker) store: &'a mut HistoryStore,
     pub(in crate::broker) presence: &'a Presence,
     pub(in crate::broker) retired: &'a mut Retired,
+    pub(in crate::broker) namespaces: &'a Namespaces,
 }
 
 /// The feeds of one shard.
@@ -78,6 +84,7 @@ pub(in crate::broker) struct Parts<'a> {
 pub(in crate::broker) struct Feeds {
     lanes: BoxedMap<FeedKey, Lane>,
     listings: Listings,
+    witness: Witness,
     timer: Option<Time>,
 }
 
@@ -129,7 +136,8 @@ impl Feeds {
         self.wake_now(bus);
     }
 
-    pub(in crate::broker) fn on_epoch_ended(&mut self) {
+    pub(in crate::broker) fn on_epoch_ended(&mut self, bus: &Bus, store: &HistoryStore, ended: &[NodeSession]) {
+        self.witness.on_epoch_ended(bus, store, ended);
         for lane in self.lanes.values_mut() {
             lane.suspend();
         }
@@ -141,12 +149,41 @@ impl Feeds {
             && members.live_sessions().any(|other| other != own && !members.stopping().contains(&other))
     }
 
+    /// Whether a feed has yet to store messages that only this shard's memory has.
+    pub(in crate::broker) fn awaits_messages_in_memory(&self, store: &HistoryStore) -> bool {
+        self.lanes.values().any(|lane| lane.awaits_messages_in_memory(store))
+    }
+
+    /// Whether this node may have a stored marker.
+    pub(in crate::broker) fn has_markers(&self) -> bool {
+        self.lanes.values().filter_map(Lane::markers).any(Markers::has_own)
+    }
+
+    /// Starts to remove the markers of this node, which stops without losing a message.
+    pub(in crate::broker) fn release_markers(&mut self, bus: &mut Bus, waits_for_others: bool) {
+        for markers in self.lanes.values_mut().filter_map(Lane::markers_mut) {
+            markers.release(waits_for_others);
+        }
+        self.wake_now(bus);
+    }
+
+    pub(in crate::broker) fn are_markers_released(&self) -> bool {
+        self.lanes.values().filter_map(Lane::markers).all(Markers::is_done)
+    }
+
+    pub(in crate::broker) fn on_marker_result(&mut self, bus: &mut Bus, feed: FeedKey, result: MarkerResult) {
+        if let Some(lane) = self.lanes.get_mut(&feed) {
+            lane.on_marker_result(bus, &self.witness, result);
+            self.wake_now(bus);
+        }
+    }
+
     /// The state for the next node session.
     pub(in crate::broker) fn successor(self, retired: &mut Retired) -> Self {
         for lane in self.lanes.into_values() {
             lane.retire(retired);
         }
-        Feeds { lanes: BoxedMap::default(), ..self }
+        Feeds { lanes: BoxedMap::default(), witness: Witness::default(), ..self }
     }
 
     /// The store still has the channel's log. `expired` is the channel's name unless a client has deleted it.
@@ -286,6 +323,11 @@ impl Feeds {
             FeedMessage::Changed(feed, rows) => {
                 if let Some(lane) = self.lanes.get_mut(&feed) {
                     lane.on_changed(bus, &rows);
+                }
+            }
+            FeedMessage::SourceInMemory(feed) => {
+                if let Some(markers) = self.lanes.get_mut(&feed).and_then(Lane::markers_mut) {
+                    markers.on_source_in_memory();
                 }
             }
             FeedMessage::Overflow(feed, round) => {

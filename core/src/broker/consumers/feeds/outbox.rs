@@ -49,6 +49,14 @@ pub(super) enum Origin {
     Source(SourceId, Cursor),
     /// The record is about occupancy.
     Change,
+    /// The gap in all sources in memory, after that memory was lost.
+    Loss,
+}
+
+impl Origin {
+    fn is_in_memory(self) -> bool {
+        matches!(self, Origin::Source(source, _) if source.is_in_memory())
+    }
 }
 
 #[derive(Debug)]
@@ -78,6 +86,10 @@ pub(super) struct Outbox {
     frames: BytesMut,
     /// How many records have [`Origin::Change`].
     changes: usize,
+    /// Whether a record has [`Origin::Loss`].
+    has_loss: bool,
+    /// Whether any record has ever come from a source in memory.
+    had_source_in_memory: bool,
     sending: Option<Sending>,
     /// The id in the batches' keys, if they need one.
     publisher: Option<u128>,
@@ -109,6 +121,8 @@ impl Outbox {
             records: VecDeque::new(),
             frames: BytesMut::new(),
             changes: 0,
+            has_loss: false,
+            had_source_in_memory: false,
             sending: None,
             publisher: None,
             sequence: 0,
@@ -137,6 +151,19 @@ impl Outbox {
 
     pub(super) fn has_changes(&self) -> bool {
         self.changes > 0
+    }
+
+    pub(super) fn has_loss(&self) -> bool {
+        self.has_loss
+    }
+
+    pub(super) fn had_source_in_memory(&self) -> bool {
+        self.had_source_in_memory
+    }
+
+    /// Whether a record waits that would be lost with this node's memory.
+    pub(super) fn has_records_from_memory(&self) -> bool {
+        self.records.iter().any(|record| record.origin.is_in_memory())
     }
 
     /// The rows of the records about occupancy.
@@ -176,6 +203,7 @@ impl Outbox {
         }
         let size = (user.len() + name.len() + payload.len()) as u64;
         let is_notice = name == GAP_NAME.as_bytes() || name == RESYNC_NAME.as_bytes();
+        self.had_source_in_memory |= origin.is_in_memory();
         self.records.push_back(Record { bytes: self.frames.len() - start, size, origin, is_notice });
     }
 
@@ -184,6 +212,13 @@ impl Outbox {
         self.changes += 1;
         let user = user.unwrap_or_default();
         self.push(Origin::Change, source, [user.as_bytes(), name.as_bytes()], OpCode::Text, data.as_bytes());
+    }
+
+    /// Adds the gap record that has no source.
+    pub(super) fn push_loss(&mut self) {
+        self.has_loss = true;
+        self.lost += 1;
+        self.push(Origin::Loss, None, [b"", GAP_NAME.as_bytes()], OpCode::Text, br#"{"lost":null}"#);
     }
 
     /// Adds the record for `lost` messages up to the source's cursor. An unknown number counts as one.
@@ -354,6 +389,7 @@ impl Outbox {
         for record in self.records.drain(..records) {
             self.frames.advance(record.bytes);
             self.changes -= usize::from(record.origin == Origin::Change);
+            self.has_loss &= record.origin != Origin::Loss;
             on_finished(record.origin);
         }
         if self.records.is_empty() {

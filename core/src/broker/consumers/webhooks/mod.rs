@@ -290,6 +290,23 @@ impl Webhooks {
         self.continue_stopping(bus);
     }
 
+    /// Sends the incomplete batches of histories in memory, because their last node stops. Returns whether a webhook has yet to
+    /// deliver such messages. One that is failing does not count.
+    pub(in crate::broker) fn flush(&mut self, bus: &mut Bus, store: &mut HistoryStore) -> bool {
+        let (mut is_behind, mut gathering) = (false, Vec::new());
+        for (webhook @ (channel, _), delivery) in self.deliveries.iter_mut() {
+            let has_messages = delivery.lag > 0 || delivery.is_calling();
+            if has_messages && !delivery.is_failing() && store::ends_with_nodes(bus, *channel) {
+                is_behind = true;
+                gathering.extend(delivery.stop_gathering(bus.now).then_some(*webhook));
+            }
+        }
+        for webhook in gathering {
+            self.advance(bus, store, webhook, None);
+        }
+        is_behind
+    }
+
     pub(in crate::broker) fn is_stopping(&self) -> bool {
         !self.stopping.is_empty()
     }

@@ -5,7 +5,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `requests`, `operations`, `task_writes` | appends, reads and the requests of work queues |
-//! | `offsets`, `backlog`, `wildcards` | the requests of consumers, feeds and wildcards |
+//! | `offsets`, `backlog`, `markers`, `wildcards` | the requests of consumers, feeds and wildcards |
 //! | `responses` | turns the leader's responses into events |
 //! | `following` | the channels whose new messages the leader sends here |
 //! | `records` | the records that a feed gets together with their messages |
@@ -23,6 +23,7 @@ mod backups;
 mod coordinator;
 mod deletions;
 mod following;
+mod markers;
 pub(super) mod messages;
 mod monitor;
 mod offsets;
@@ -86,6 +87,7 @@ enum Write {
     Close(Ticket, ChannelId),
     Offset(ChannelId, HookId, Ticket, Option<Box<Offset>>),
     Confirm(FeedKey),
+    Marker(FeedKey),
     Configure(ChannelId),
     Delete(u64),
     /// Ends the leases of tasks whose worker has disconnected.
@@ -104,6 +106,7 @@ enum Query {
     NextPage(ChannelId, ChannelKey, HookId, Option<StoredWanted>),
     Extent(ChannelId, ShardAddr, Ticket),
     Backlog(FeedKey),
+    Markers(FeedKey),
     /// Whether messages of a channel that was unused at this time wait for a feed.
     Awaited(ChannelId, Time),
     /// Whether messages of the deleted channel with this storage key wait for a feed.
@@ -285,6 +288,7 @@ impl Disk {
             Query::Backlog(_) | Query::Watch => true,
             Query::Sizes(..)
             | Query::Extent(..)
+            | Query::Markers(_)
             | Query::Awaited(..)
             | Query::Tombstone(_)
             | Query::Latest(..)

@@ -7,12 +7,12 @@ use wrs_storage::protocol::{
 };
 
 use super::wildcards::FollowsAll;
-use super::{Disk, Query, Write, key_of};
+use super::{Disk, Query, Write, key_of, markers};
 use crate::base::id::ChannelId;
 use crate::base::versions::EARLIER_LOGS_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Notification, Tag};
-use crate::broker::history::event::{ConsumerEvent, Extent, StoreEvent, WatchEvent};
+use crate::broker::history::event::{ConsumerEvent, Extent, MarkerResult, StoreEvent, WatchEvent};
 use crate::broker::history::latest;
 use crate::broker::store::{convert, finish_append};
 use crate::model::feed::FeedKey;
@@ -73,6 +73,8 @@ impl Disk {
                 self.settings_sync.on_written(channel, result != Err(StorageError::Unavailable))
             }
             Write::Close(ticket, channel) => bus.report_store(StoreEvent::Closed(ticket, channel, result.is_ok())),
+            Write::Marker(feed) => bus
+                .report_store(StoreEvent::Marker(feed, result.map_or(MarkerResult::Failed, |_| MarkerResult::Written))),
             Write::Confirm(feed) => self.on_confirmed(bus, feed, result != Err(StorageError::Unavailable)),
             Write::Offset(channel, consumer, ticket, _) if result.is_ok() => {
                 bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::OffsetStored(consumer, ticket)))
@@ -103,6 +105,7 @@ impl Disk {
             Query::Latest(step, channel) => {
                 bus.report_store(StoreEvent::Watch(WatchEvent::latest(step, Vec::new(), vec![channel])))
             }
+            Query::Markers(feed) => bus.report_store(StoreEvent::Marker(feed, MarkerResult::Failed)),
             Query::QueueScan(_) => self.queue_scan.on_failed(),
             Query::Tombstone(key) => self.on_tombstone_checked(bus, key, true),
         }
@@ -282,6 +285,9 @@ impl Disk {
             }
             (Query::Sizes(description, channels), Response::Sizes { sizes, .. }) => {
                 StoreEvent::Sizes(description, channels.into_iter().zip(sizes).collect())
+            }
+            (Query::Markers(feed), Response::Offsets { offsets, .. }) => {
+                StoreEvent::Marker(feed, markers::listed(offsets))
             }
             (Query::Backlog(feed), Response::Waiting { sources, lag, .. }) => {
                 return self.on_backlog(bus, feed, sources, lag);

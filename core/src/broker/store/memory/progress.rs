@@ -83,6 +83,10 @@ impl Memory {
         self.cluster.was_complete()
     }
 
+    pub(in crate::broker::store) fn is_complete(&self, epoch: u64) -> bool {
+        self.cluster.is_complete(epoch)
+    }
+
     pub(in crate::broker::store) fn on_notice(&mut self, bus: &mut Bus, from: ShardAddr, notice: HistoryNotice) {
         let (node, shard) = from;
         match notice {
