@@ -147,6 +147,8 @@ fn messages_survive_kills(runtime: &Runtime, nodes: usize) {
         }
         confirmed.iter().all(|(position, text)| copies.get(position) == Some(&text.as_str())).then_some(())
     });
+    // The feed's markers are no data of an unknown channel.
+    assert!(!cluster.running().flat_map(|server| server.log()).any(|line| line.contains("storage-orphans")));
     println!("{} confirmed messages, {} records", confirmed.len(), consumer.records.len());
 }
 

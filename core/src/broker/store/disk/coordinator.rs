@@ -161,7 +161,11 @@ impl Coordinator {
     pub(super) fn on_local_status(&mut self, bus: &mut Bus, status: Status, bytes_max: u64) {
         let before = std::mem::replace(&mut self.overview.local, status.clone());
         bus.metrics().increase(Counter::StorageSyncs, status.syncs.saturating_sub(before.syncs));
-        let known = (bus.catalogue.storage_keys().len() + bus.catalogue.storage().tombstones.len()) as u64;
+        let keys = bus.catalogue.storage_keys();
+        // The markers of a durable feed count as a channel.
+        let feeds =
+            bus.catalogue.feeds().all().iter().filter(|(id, feed)| feed.events.message && keys.contains_key(id));
+        let known = (keys.len() + bus.catalogue.storage().tombstones.len() + feeds.count()) as u64;
         if status.leadership.is_some() && status.leadership != before.leadership && status.channels > known {
             bus.out.log(Event::StorageOrphans { channels: status.channels - known });
         }
