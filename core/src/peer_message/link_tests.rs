@@ -304,6 +304,8 @@ fn unicasts_keep_their_bytes() {
         ("unicast RecheckRefused", Unicast::RecheckRefused(id)),
         ("unicast Fence", Unicast::Fence(id, vec![channel])),
         ("unicast Fenced", Unicast::Fenced(id, vec![super::directory::LocalUse { has_waiters: true, age: Some(5) }])),
+        ("unicast Flush", Unicast::Flush(id, true)),
+        ("unicast Flushed", Unicast::Flushed(id)),
         ("unicast Unfence", Unicast::Unfence(vec![channel])),
         ("unicast HistorySizeQuery", Unicast::HistorySizeQuery(id, channel)),
         ("unicast HistorySize", Unicast::HistorySize(id, channel, 5, 70_000)),
@@ -328,6 +330,29 @@ fn records() -> super::records::RecordsPart {
 }
 
 #[test]
+fn messages_about_keys_keep_their_bytes() {
+    use wrs_storage::protocol::{NumberedKeys, StrictKeys, Verdict};
+
+    use super::keys::{Claim, KeyMessage, Settlement};
+
+    let numbered = Some(NumberedKeys { publisher: 300, floor: 4, sequences: [6][..].into() });
+    let claim = Claim {
+        scope: channel(),
+        channel: Some(channel()),
+        digest: Some(5),
+        message_digests: Vec::new(),
+        strict: Some(StrictKeys { numbered, resent_ms: Some(20) }),
+        is_final: false,
+    };
+    let samples = [
+        ("key Reserve", KeyMessage::Reserve(9, Box::new(claim))),
+        ("key Verdict", KeyMessage::Verdict(9, Verdict::Stored(0))),
+        ("key Release", KeyMessage::Release(9, Settlement::Unknown)),
+    ];
+    check_tagged(samples.into_iter().map(|(name, message)| (name, Unicast::from(message))).collect());
+}
+
+#[test]
 fn messages_about_feeds_keep_their_bytes() {
     let (feed, source) = (FeedKey(300), Row::of_source(&ChannelName::parse("room:a").unwrap()));
     let (user, occupant) =
@@ -342,6 +367,7 @@ fn messages_about_feeds_keep_their_bytes() {
         ("feed Watch", FeedMessage::Watch(feed, Watch { epoch: 200, round: 9, is_primary: true })),
         ("feed Report", FeedMessage::Report(feed, Box::new(report))),
         ("feed Overflow", FeedMessage::Overflow(feed, 9)),
+        ("feed SourceInMemory", FeedMessage::SourceInMemory(feed)),
         ("feed Changed", FeedMessage::Changed(feed, vec![source])),
         ("feed List", FeedMessage::List(feed, 9, Some(Box::new(user)), 100)),
         ("feed Listed", FeedMessage::Listed(9, listed, true)),

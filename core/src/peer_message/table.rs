@@ -18,6 +18,7 @@ use super::ephemeral::{CacheMiss, EphemeralBroadcast, EphemeralUnicast};
 use super::feeds::FeedMessage;
 use super::field::{Field, Sink, Tagged, read_after_tag};
 use super::history::HistoryNotice;
+use super::keys::KeyMessage;
 use super::macros::{table, tagged};
 use super::operator::OperatorMessage;
 use super::presence::{PresenceBroadcast, PresenceUnicast};
@@ -92,6 +93,9 @@ table! {
         [0xB0, 5] BridgeQuery(name: ChannelName)
         /// From the owner: the channel's subscribers need not wait any longer.
         [0xB0, 6] BridgeReady(name: ChannelName)
+        /// From a node that stops: asks for `Flushed` once no message in memory waits for the shard's feeds, or for its webhooks.
+        [0xC5, 1] Flush(ticket: u64, is_for_webhooks: bool)
+        [0xC5, 2] Flushed(ticket: u64)
         /// To shard 0 of the other nodes: the subscriber counts and last uses of some channels.
         [0xD0, 1] Usage(list: Vec<Usage>)
         /// To a channel's owner: subscribers that count towards a new client limit.
@@ -145,6 +149,11 @@ table! {
             [0x82] ShardReplicated(epoch)
             [0x83] NodeReplicated(epoch)
         }
+        Key(KeyMessage) {
+            [0xC4, 1] Reserve(round, claim)
+            [0xC4, 2] Verdict(round, verdict)
+            [0xC4, 3] Release(round, settlement)
+        }
         Feed(FeedMessage) {
             [0xF0, 1] Positions(feed, positions)
             [0xF0, 2] Watch(feed, watch)
@@ -153,6 +162,7 @@ table! {
             [0xF0, 5] Changed(feed, rows)
             [0xF0, 6] List(feed, ticket, after, limit)
             [0xF0, 7] Listed(ticket, rows, more)
+            [0xF0, 8] SourceInMemory(feed)
         }
     }
 

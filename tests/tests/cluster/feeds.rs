@@ -134,7 +134,9 @@ fn messages_survive_kills(runtime: &Runtime, nodes: usize) {
     let (mut consumer, confirmed) = (Consumer::default(), confirmed.into_inner().unwrap());
     until("the feed has every confirmed message", || {
         let (mut copies, mut ends) = (BTreeMap::new(), BTreeMap::new());
-        for record in &consumer.catch_up(&cluster).records {
+        // A kill can lose the histories of `brief`, which are in memory.
+        let is_loss = |record: &Value| record["name"] == "wrs.feed.gap" && record["source"].is_null();
+        for record in consumer.catch_up(&cluster).records.iter().filter(|record| !is_loss(record)) {
             let [source, cursor] =
                 ["channel", "cursor"].map(|field| record["source"][field].as_str().unwrap().to_owned());
             let (offset, end) =
@@ -145,6 +147,8 @@ fn messages_survive_kills(runtime: &Runtime, nodes: usize) {
         }
         confirmed.iter().all(|(position, text)| copies.get(position) == Some(&text.as_str())).then_some(())
     });
+    // The feed's markers are no data of an unknown channel.
+    assert!(!cluster.running().flat_map(|server| server.log()).any(|line| line.contains("storage-orphans")));
     println!("{} confirmed messages, {} records", confirmed.len(), consumer.records.len());
 }
 

@@ -104,10 +104,12 @@ pub(super) enum Timer {
     Copies,
     MessageRates,
     Feeds,
+    Flush,
     Wildcards,
     Lingering,
     Releases,
     RecentKeys,
+    KeyRounds,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -45,9 +45,9 @@ impl Broker {
         } = self;
         #[rustfmt::skip]
         let Requests {
-            rechecks,
+            rechecks, publishes,
             // Handled below.
-            openings: _, publishes: _, multicasts: _, statistics: _,
+            openings: _, multicasts: _, statistics: _,
             // They wait for a result or a timeout, and not for a particular node.
             control: _, relays: _, defines: _, deletes: _, expiries: _, unused: _, key_waiters: _,
         } = requests;
@@ -65,7 +65,7 @@ impl Broker {
             // Handled below.
             postponed: _, departures: _,
             // They wait for no other node, or catch up when the next epoch is open.
-            fence_requests: _, imports: _,
+            fence_requests: _, imports: _, flush: _,
         } = session;
         let bus = &mut shared.bus(cx);
         let ended: Vec<NodeSession> = before
@@ -83,16 +83,17 @@ impl Broker {
             rechecks.on_nodes_ended(bus, &[*node]);
         }
         presence.on_nodes_ended(bus, &ended);
+        publishes.on_nodes_ended(bus);
         if bus.common.allows_ephemeral() {
             ephemeral.on_epoch_ended(bus, &ended);
         }
         bus.router.authority.begin(bus.epoch());
         bus.router.pending_assignments.hold(true);
         epochs.on_epoch_ended();
+        feeds.on_epoch_ended(bus, store, &ended);
         store.on_epoch_ended(bus, retired);
         *epoch = EpochParts::begin(bus);
         webhooks.on_epoch_ended(bus, store);
-        feeds.on_epoch_ended();
         wildcards.on_epoch_ended(bus);
         fencing.on_epoch_ended(bus);
         let unfenced = bus.common.fences.on_nodes_ended(&ended);
@@ -168,6 +169,7 @@ impl Broker {
             self.epoch.adoption.resume(bus, &mut self.store);
         }
         self.clients.wildcards.resume(bus);
+        self.requests.publishes.resume(bus);
         self.update_feeds(cx);
         self.schedule_steps(cx);
     }

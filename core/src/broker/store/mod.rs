@@ -33,7 +33,7 @@ use consumers::Consumers;
 pub(super) use copying::{CopyProgress, Destination};
 use disk::Disk;
 pub(crate) use disk::messages::address;
-pub(super) use feeds::{SourceId, occupancy};
+pub(super) use feeds::{SourceId, ends_with_nodes, occupancy, outlasts_sources};
 use memory::Memory;
 use redis::Redis;
 pub(super) use redis::definitions::AppliedDefinitions;

@@ -160,7 +160,11 @@ impl Coordinator {
     pub(super) fn on_local_status(&mut self, bus: &mut Bus, status: Status, bytes_max: u64) {
         let before = std::mem::replace(&mut self.overview.local, status.clone());
         bus.metrics().increase(Counter::StorageSyncs, status.syncs.saturating_sub(before.syncs));
-        let channels = bus.catalogue.storage_keys().len() + bus.catalogue.converting().len();
+        let keys = bus.catalogue.storage_keys();
+        // The markers of a durable feed count as a channel.
+        let feeds =
+            bus.catalogue.feeds().all().iter().filter(|(id, feed)| feed.events.message && keys.contains_key(id));
+        let channels = keys.len() + bus.catalogue.converting().len() + feeds.count();
         let known = (channels + bus.catalogue.storage().tombstones.len()) as u64;
         if status.leadership.is_some() && status.leadership != before.leadership && status.channels > known {
             bus.out.log(Event::StorageOrphans { channels: status.channels - known });
