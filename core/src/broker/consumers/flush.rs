@@ -98,7 +98,8 @@ impl Flush {
             }
             let is_waiting = match is_for_webhooks {
                 true => parts.webhooks.flush(bus, parts.store),
-                false => parts.feeds.awaits_messages_in_memory(parts.store),
+                // A feed gets the rest of a sealed history only once that is on disk.
+                false => parts.feeds.awaits_messages_in_memory(parts.store) || !bus.catalogue.converting().is_empty(),
             };
             if !is_waiting {
                 bus.unicast(None, *from, Unicast::Flushed(ticket));
