@@ -163,35 +163,37 @@ fn only_a_snapshot_that_is_not_newer_gets_the_advice_to_replace_the_directory() 
 /// A new record takes an unused kind of item, bit or value. If it claims no new version, this build accepts more variations of a snapshot
 /// as those of the previous release than that release does, which would call them damaged.
 ///
-/// `released_snapshot.txt` has every kind of item as that release writes it, with one catalogue per line. Update it and the number below
-/// only when you raise `PROTOCOL_MIN`.
+/// `released_snapshot.txt` has every kind of item as that release writes it. A line has a description, the number of variations that the
+/// release accepts, and the items of one catalogue. Change the file only when you raise `PROTOCOL_MIN`.
 #[test]
 fn what_the_previous_release_cannot_read_needs_a_newer_version() {
-    const READ_BY_THE_PREVIOUS_RELEASE: usize = 0;
-    let unhex = |hex: &str| {
-        Vec::from_iter((0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()))
+    let trailer = export(Catalogue::new()).split_off(1);
+    let is_claimed_as_old = |items: &[u8]| {
+        let snapshot = [&[VERSION][..], items, &trailer[..]].concat();
+        read_snapshot(&snapshot.into()).is_some_and(|catalogue| needs(&catalogue) <= VERSION_MIN)
     };
-    let lines = include_str!("released_snapshot.txt").lines().filter_map(|line| line.split_once(": "));
-    let mut claimed_as_old = 0;
-    for (what, items) in lines.map(|(what, hex)| (what, unhex(hex))) {
-        let is_claimed_as_old = |items: &[u8]| {
-            let snapshot = [&[VERSION], items, &export(Catalogue::new())[1..]].concat();
-            read_snapshot(&snapshot.into()).is_some_and(|catalogue| needs(&catalogue) <= VERSION_MIN)
-        };
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/control_plane/released_snapshot.txt");
+    let recorded = std::fs::read_to_string(path).unwrap();
+    let (mut found, mut expected) = (Vec::new(), Vec::new());
+    for line in recorded.lines() {
+        let [what, count, hex] = Vec::from_iter(line.split(": "))[..] else { panic!("{line}") };
+        let items =
+            Vec::from_iter((0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()));
         assert!(is_claimed_as_old(&items), "{what}");
+        let mut accepted = 0;
         for at in 0..items.len() {
             for byte in (0..8).map(|bit| items[at] ^ (1 << bit)).chain(0..8) {
-                claimed_as_old += usize::from(is_claimed_as_old(&[&items[..at], &[byte], &items[at + 1..]].concat()));
+                accepted += usize::from(is_claimed_as_old(&[&items[..at], &[byte][..], &items[at + 1..]].concat()));
             }
         }
         for kind in 0..=u8::MAX {
-            for payload in [&[][..], &[1], &[1, 0], &[1, 0, 0, 0], &[1, 0, 0, 0, 0, 0, 0, 0], &[1; 9], &[1; 16]] {
-                claimed_as_old += usize::from(is_claimed_as_old(&[&items, &[kind][..], payload].concat()));
+            for length in [0, 1, 2, 4, 8, 9, 16] {
+                accepted += usize::from(is_claimed_as_old(&[&items[..], &[kind][..], &vec![1; length][..]].concat()));
             }
         }
+        found.push((what, accepted));
+        expected.push((what, count.parse::<usize>().unwrap()));
     }
-    assert_eq!(
-        claimed_as_old, READ_BY_THE_PREVIOUS_RELEASE,
-        "give the new record its version in `Channel::since` or `Logged::since`"
-    );
+    assert!(!found.is_empty());
+    assert_eq!(found, expected, "give the new record its version in `Channel::since` or `Logged::since`");
 }

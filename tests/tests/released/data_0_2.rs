@@ -151,7 +151,10 @@ pub(crate) fn is_signed(call: &Call, secret: &Value) -> bool {
 
 /// Revoked and expired tokens stay invalid. The others keep their permissions and their expiry time.
 pub(crate) fn check_tokens(server: &Server, channel: &Channel, tokens: &[Value], has_history: bool) {
-    let listed = server.get(&channel.below("tokens", "")).json();
+    // A channel from first use is opened with a JWT, which may not list them.
+    let as_operator = format!("{}/tokens?auth={}", channel.resource(), wrs_tests::real::API_TOKEN);
+    let listed =
+        server.get(&if channel.token.contains('.') { as_operator } else { channel.below("tokens", "") }).json();
     let mut valid = 0;
     for token in tokens {
         let scoped = Channel { id: channel.id.clone(), token: text(&token["token"]) };

@@ -257,7 +257,7 @@ pub(crate) fn check_position(webhook: &Value, wanted: &Value) {
             json!(headers.find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value))
         };
         assert!(is_signed(call, &webhook["secret"]), "{call:?}");
-        for (name, value) in webhook["fields"].as_object().unwrap() {
+        for (name, value) in webhook["fields"].as_object().into_iter().flatten() {
             assert_eq!(header(name), *value);
         }
         let is_raw = webhook["format"] == "raw";

@@ -46,13 +46,12 @@ impl Queue<'_> {
         if let Some(pause) = self.wanted.get("pause") {
             self.check_pause(&pause["until"]);
         }
-        let moves = items(&self.wanted["moves"]);
-        let (moved, others): (Vec<_>, Vec<_>) = timers.iter().partition(|task| moves.contains(&task["group"]));
-        assert_eq!(moved.len(), moves.len());
-        for timer in moved {
-            self.check_move(timer);
+        let mut others = timers.to_vec();
+        for group in items(&self.wanted["moves"]) {
+            let first = others.iter().position(|task| task["group"] == *group).unwrap();
+            self.check_move(&others.remove(first));
         }
-        let due = others.into_iter().map(as_of_now).filter(|task| task["state"] == "ready");
+        let due = others.iter().map(as_of_now).filter(|task| task["state"] == "ready");
         let due = due.map(|task| json!({"cursor": task["cursor"], "data": task["data"]}));
         assert_contains(&json!(by_cursor(self.lease())), &due.collect());
     }

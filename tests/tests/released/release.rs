@@ -256,9 +256,7 @@ fn check_store(servers: &[&Server], store: &Value) {
             stored.check_change(change);
         }
         if let Some(tokens) = wanted.get("tokens") {
-            // A channel from first use has no token, and a JWT may not list the scoped ones.
-            let token = wanted["token"].as_str().unwrap_or(API_TOKEN).to_owned();
-            earlier::check_tokens(server, &Channel { id: channel.id.clone(), token }, items(tokens), false);
+            earlier::check_tokens(server, &channel, items(tokens), false);
         }
     }
     node(0).check_catalogue(store);
