@@ -358,7 +358,7 @@ impl Link {
         }
         if is_usable {
             let primary = cx.topology.primary(address)?;
-            cx.scripts.prepare_for(primary.memory(), primary.has_fresh_probe(now), primary.identity());
+            cx.scripts.prepare_for(primary.memory(), primary.has_fresh_probe(now), primary.process());
             let revocations = self.revocations.add_calls(cx, address, &mut pipeline);
             let appends = self.writes.add_calls(cx, address, &mut pipeline);
             let serves_clients = self.withholding.may_serve_clients(cx, &self.revocations, address);

@@ -16,7 +16,6 @@ use crate::redis::wire::scripts::{Call, Reply, Script};
 static TRIM: Script = Script::new(concat!(
     "#!lua flags=allow-oom\n",
     include_str!("../lua/replication.lua"),
-    include_str!("../lua/primary.lua"),
     include_str!("../lua/header.lua"),
     include_str!("../lua/history.lua"),
     include_str!("../lua/retention.lua"),
@@ -25,6 +24,7 @@ static TRIM: Script = Script::new(concat!(
 ));
 static REMOVE_DELETED: Script = Script::new(concat!(
     "#!lua flags=allow-oom\n",
+    include_str!("../lua/replication.lua"),
     include_str!("../feeds/marks/mark.lua"),
     include_str!("deleted.lua")
 ));

@@ -206,10 +206,9 @@ impl Primary {
         self.buffer_limits.as_deref()
     }
 
-    /// The process and the replication id, from the last probe of the current connections.
-    pub(in crate::redis) fn identity(&self) -> (&str, &[u8]) {
-        let Some(Connections { process, replication_id, .. }) = &self.connections else { return ("", &[]) };
-        (process, replication_id.as_deref().unwrap_or_default())
+    /// From the last probe of the current connections.
+    pub(in crate::redis) fn process(&self) -> &str {
+        self.connections.as_ref().map_or("", |connections| &connections.process)
     }
 
     pub(in crate::redis) fn eviction(&self) -> Option<&str> {

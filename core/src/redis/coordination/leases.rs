@@ -26,7 +26,6 @@ use crate::telemetry::event::Event;
 static LEASES: Script = Script::new(concat!(
     "#!lua flags=allow-oom\n",
     include_str!("../lua/replication.lua"),
-    include_str!("../lua/primary.lua"),
     include_str!("../lua/leases.lua")
 ));
 

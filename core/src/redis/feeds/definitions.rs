@@ -27,7 +27,11 @@ use crate::redis::state::definition_list as list;
 use crate::redis::wire::hash_copy::{self, HashCopy, Step};
 use crate::redis::wire::scripts::{Call, REVOCATIONS_TAG as TAG, Reply, Script};
 
-static DEFINE: Script = Script::new(concat!("#!lua flags=allow-oom\n", include_str!("../lua/define.lua")));
+static DEFINE: Script = Script::new(concat!(
+    "#!lua flags=allow-oom\n",
+    include_str!("../lua/replication.lua"),
+    include_str!("../lua/define.lua")
+));
 // The results of a change in `define.lua`.
 const WRITTEN: u64 = 0;
 const CHANGED_MEANWHILE: u64 = 1;

@@ -19,7 +19,11 @@ use crate::redis::state::context::Context;
 use crate::redis::wire::scripts::{Call, Reply, Script};
 use crate::webhook::HookId;
 
-static CHANGE: Script = Script::new(concat!("#!lua flags=allow-oom\n", include_str!("../lua/positions.lua")));
+static CHANGE: Script = Script::new(concat!(
+    "#!lua flags=allow-oom\n",
+    include_str!("../lua/replication.lua"),
+    include_str!("../lua/positions.lua")
+));
 static READ: Script = Script::new("#!lua flags=no-writes\nreturn redis.call('HGETALL', KEYS[1])");
 const STATUS_SUFFIX: &str = ":status";
 const ANCESTRY: &str = "ancestry";

@@ -15,7 +15,6 @@ use crate::redis::wire::scripts::{Call, Reply, Script};
 static ERASE: Script = Script::new(concat!(
     "#!lua flags=allow-oom\n",
     include_str!("../lua/replication.lua"),
-    include_str!("../lua/primary.lua"),
     include_str!("../lua/header.lua"),
     include_str!("../lua/history.lua"),
     include_str!("../lua/further_keys.lua"),

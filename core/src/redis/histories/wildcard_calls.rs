@@ -12,7 +12,6 @@ use crate::redis::wire::scripts::{Call, NUMBER_MAX, Reply, Script, Scripts, deco
 
 static LATEST: Script = Script::new(concat!(
     include_str!("../lua/replication.lua"),
-    include_str!("../lua/primary.lua"),
     include_str!("../lua/header.lua"),
     include_str!("../lua/latest.lua")
 ));

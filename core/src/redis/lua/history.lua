@@ -4,36 +4,31 @@ local ROW = '>dd'
 
 -- The loaded history. A call's histories take turns in these variables, so that it creates the functions on them only once.
 -- Each variable that a function captures costs an allocation in every call, so the limits stay packed.
-local key, limits, stored_header, creation, log, last, bytes, last_time, closed, lineage, now, probed_id
+local key, limits, stored_header, creation, log, last, bytes, last_time, closed, lineage, now
 
 -- `Scripts::add_limits` packs the size, bytes and ttl, the bytes that marks may hold, a random id, the key's expiry, and the primary's
--- process and replication id at the relay's last probe. Any lowered limits follow (`retentions.rs`).
-local LIMITS = '>dddddsss'
+-- process at the relay's last probe. Any lowered limits follow (`retentions.rs`).
+local LIMITS = '>dddddss'
 
 -- Returns the key's expiry, whether the stored header is outdated, the size, bytes and ttl, and whether lowered limits apply.
--- An absent history has no `now`, and needs no check for a failover. If it is created with an outdated replication id, the next call
--- treats it like any other history from before the failover.
+-- An absent history has no `now`.
 local function load_history(name, packed_limits)
-  local size_max, bytes_max, ttl, _, random_id, expiry, process, id, lowered_at = struct.unpack(LIMITS, packed_limits)
+  local size_max, bytes_max, ttl, _, random_id, expiry, process, lowered_at = struct.unpack(LIMITS, packed_limits)
   local is_outdated = false
   key, limits, stored_header = name, packed_limits, redis.call('LINDEX', name, '-1')
   if stored_header then
-    local refusal = not replication_id and check_primary()
-    if refusal then
-      error(refusal)
-    end
     creation, log, last, bytes, last_time, closed, lineage, is_outdated = decode_header(stored_header)
     now = math.max(last_time, read_clock())
   else
     creation, log = random_id, derive_log(struct.pack('>d', random_id), process)
     last, bytes, last_time, closed, lineage = 0, 0, 0, 0, ''
-    now, probed_id = nil, id
+    now = nil
   end
   return expiry, is_outdated, size_max, bytes_max, ttl, lowered_at <= #packed_limits
 end
 
 local function header()
-  return struct.pack(HEADER, creation, log, last, bytes, last_time, closed) .. (replication_id or probed_id) .. lineage
+  return struct.pack(HEADER, creation, log, last, bytes, last_time, closed) .. replication_id .. lineage
 end
 
 -- Concatenates a prefix and rows, each after its length.

@@ -15,11 +15,6 @@ local function read(arguments, at, _, first_key)
   if stored_header then
     renew(has_room_for_empty(ample_memory) and EMPTY_EXPIRY, is_outdated)
   elseif not create_empty(ample_memory) then
-    -- A replica may lack the history, and no refused write has revealed one.
-    local refusal = check_primary()
-    if refusal then
-      error(refusal)
-    end
     -- No message ever gets this log id. It changes before a history can have been created and have expired unseen.
     log = derive_log(key .. math.floor((read_clock() + derive_log(key)) / tonumber(expiry)))
   end

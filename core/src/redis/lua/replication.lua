@@ -1,18 +1,13 @@
--- What a script knows about its server. Each value is read at most once per call.
+-- Refuses to run on a replica, and reads the replication id. Every script that writes starts with this file, because a replica
+-- with `replica-read-only no` accepts writes, and later drops them. The other values here are read at most once per call.
 -- Frequent calls in all scripts pass constant numbers as strings, because Redis formats a Lua number as a float, which is slow.
-
--- Reads the replication id. Returns an error on a replica.
-local replication, replication_id
-local function check_primary()
-  replication = replication or redis.pcall('INFO', 'replication')
-  local id_at = type(replication) == 'string' and string.find(replication, 'master_replid:', 1, true)
-  local id = id_at and string.match(replication, '^master_replid:(%x+)', id_at)
-  if not id then
-    return redis.error_reply('WRS scripts cannot read master_replid from INFO replication, so a failover would go unnoticed')
-  elseif string.find(replication, 'role:slave', 1, true) then
-    return redis.error_reply('READONLY the server is a replica')
-  end
-  replication_id = id
+local replication = redis.pcall('INFO', 'replication')
+local id_at = type(replication) == 'string' and string.find(replication, 'master_replid:', 1, true)
+local replication_id = id_at and string.match(replication, '^master_replid:(%x+)', id_at)
+if not replication_id then
+  return redis.error_reply('WRS scripts cannot read master_replid from INFO replication, so a failover would go unnoticed')
+elseif string.find(replication, 'role:slave', 1, true) then
+  return redis.error_reply('READONLY the server is a replica')
 end
 
 -- The time in milliseconds.

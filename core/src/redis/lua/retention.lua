@@ -55,7 +55,7 @@ local function first_kept()
   if last == 0 then
     return 1, 0
   end
-  local size_max, bytes_max, ttl, _, _, _, _, _, lowered_at = struct.unpack(LIMITS, limits)
+  local size_max, bytes_max, ttl, _, _, _, _, lowered_at = struct.unpack(LIMITS, limits)
   local removable_end = last + 1 - closed
   local first, bytes_removed = first_within(list_start, removable_end, bytes, size_max, bytes_max, now - ttl)
   -- Lowered limits apply to the history as it was at their time.

@@ -18,7 +18,6 @@ macro_rules! members {
         Script::new(concat!(
             $first_line,
             include_str!("../lua/replication.lua"),
-            include_str!("../lua/primary.lua"),
             include_str!("stamp.lua"),
             include_str!("change.lua"),
             include_str!("members.lua")
@@ -31,7 +30,6 @@ macro_rules! occupancy {
         Script::new(concat!(
             $first_line,
             append_source!(),
-            include_str!("../lua/primary.lua"),
             include_str!("stamp.lua"),
             include_str!("change.lua"),
             include_str!("occupancy.lua")
@@ -44,12 +42,8 @@ static REMOVE_OCCUPANTS: Script = occupancy!("#!lua flags=allow-oom\n");
 static ADD_MEMBERS: Script = members!("#!lua\n");
 static REMOVE_MEMBERS: Script = members!("#!lua flags=allow-oom\n");
 /// The script that reads a page of rows. It declares no flags, so that it also runs on a primary that refuses writes.
-static PAGE: Script = Script::new(concat!(
-    include_str!("../lua/replication.lua"),
-    include_str!("../lua/primary.lua"),
-    include_str!("stamp.lua"),
-    include_str!("page.lua")
-));
+static PAGE: Script =
+    Script::new(concat!(include_str!("../lua/replication.lua"), include_str!("stamp.lua"), include_str!("page.lua")));
 
 /// The position before all rows, and after the stamp.
 pub(super) const START: Bytes = Bytes::from_static(&[1]);

@@ -25,12 +25,8 @@ use crate::model::storage::StorageError;
 use crate::peer_message::engine::SharedPage;
 use crate::redis::shard_request::{Append, History, Revoke};
 
-const PROBE: &str = concat!(
-    "#!lua flags=no-writes\n",
-    include_str!("../lua/replication.lua"),
-    include_str!("../lua/primary.lua"),
-    include_str!("../lua/probe.lua")
-);
+const PROBE: &str =
+    concat!("#!lua flags=no-writes\n", include_str!("../lua/replication.lua"), include_str!("../lua/probe.lua"));
 /// A branch of the Lua function `load_module`, which runs these files of `lua/` and returns the listed functions.
 macro_rules! lua_module {
     ($name:literal, [$($file:literal),*], [$($function:literal),*]) => {
@@ -61,10 +57,8 @@ macro_rules! append_source {
 pub(in crate::redis) use {append_source, lua_module};
 static APPEND: Script =
     Script::batched(concat!("#!lua\n", append_source!(), "local run = append\n", include_str!("../lua/batch.lua")));
-/// A replica may lack a history, so it must not report one as absent.
 static OPEN: Script = Script::batched(concat!(
     include_str!("../lua/replication.lua"),
-    include_str!("../lua/primary.lua"),
     include_str!("../lua/header.lua"),
     include_str!("../lua/history.lua"),
     include_str!("../lua/retention.lua"),
@@ -87,7 +81,8 @@ static READ: Script = Script::batched(concat!(
     "local run = read\n",
     include_str!("../lua/batch.lua")
 ));
-const REVOKE: &str = concat!("#!lua flags=allow-oom\n", include_str!("../lua/revoke.lua"));
+const REVOKE: &str =
+    concat!("#!lua flags=allow-oom\n", include_str!("../lua/replication.lua"), include_str!("../lua/revoke.lua"));
 /// Part of the probe's error.
 pub(in crate::redis) const IS_CLUSTER: &str = "part of a Redis Cluster";
 /// The hash tag of the revocations. No channel has this name, because it has no namespace.
@@ -285,8 +280,6 @@ pub(in crate::redis) struct Scripts {
     has_ample_memory: bool,
     /// The process of that primary, from which new histories derive their log ids.
     process: String,
-    /// Its replication id, which new histories get.
-    replication_id: Vec<u8>,
 }
 
 impl Scripts {
@@ -299,21 +292,14 @@ impl Scripts {
             has_room_for_backlog: false,
             has_ample_memory: false,
             process: String::new(),
-            replication_id: Vec::new(),
         }
     }
 
-    /// The following calls go to the primary with this memory, process and replication id. `is_fresh`: a probe has just reported them.
-    pub(in crate::redis) fn prepare_for(
-        &mut self,
-        memory: Option<EngineMemory>,
-        is_fresh: bool,
-        (process, replication_id): (&str, &[u8]),
-    ) {
+    /// The following calls go to the primary with this memory and process id. `is_fresh`: a probe has just reported them.
+    pub(in crate::redis) fn prepare_for(&mut self, memory: Option<EngineMemory>, is_fresh: bool, process: &str) {
         self.has_ample_memory = is_fresh && memory.is_none_or(EngineMemory::is_ample);
         self.has_room_for_backlog = !memory.is_some_and(EngineMemory::is_nearly_full);
         process.clone_into(&mut self.process);
-        replication_id.clone_into(&mut self.replication_id);
     }
 
     /// A call that probes a primary. Its reply starts with the replication id. A replica refuses it.
@@ -425,11 +411,9 @@ impl Scripts {
 
     fn encode_limits(&mut self, name: &ChannelName, limits: Retention, keeps_backlog: bool) -> Vec<u8> {
         let held_bytes_max = if keeps_backlog { HELD_BYTES_MAX } else { 0 };
-        let mut out = Vec::with_capacity(112);
+        let mut out = Vec::with_capacity(80);
         put_doubles(&mut out, &[limits.size, limits.bytes, limits.ttl_ms, held_bytes_max, self.random.below(LOG_IDS)]);
         _ = write!(out, "{}\0{}\0", limits.ttl_ms.clamp(EXPIRY_MS_MIN, NUMBER_MAX), self.process);
-        out.put_slice(&self.replication_id);
-        out.put_u8(0);
         for (at, low) in self.retentions.lowered(name, limits) {
             put_doubles(&mut out, &[at, low.size, low.bytes, low.ttl_ms]);
         }

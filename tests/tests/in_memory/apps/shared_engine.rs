@@ -119,3 +119,26 @@ fn refusals_are_counted_by_their_cause() {
         assert!(metric(&mut relays, READ_ONLY) >= 4);
     });
 }
+
+#[test]
+fn a_replica_that_accepts_writes_confirms_and_stores_nothing() {
+    for (method, target, body) in [
+        ("POST", "/channels/room:1/messages", "hello"),
+        ("POST", "/channels/room:new/messages", "hello"),
+        ("GET", "/channels/room:new/messages", ""),
+        ("DELETE", "/channels/room:1", ""),
+        ("POST", "/revocations", r#"{"user":"ada"}"#),
+        ("PUT", "/channels/feed:app", r#"{"pattern":"pub-sub","durable":true,"feed":{"channels":["room:*"]}}"#),
+    ] {
+        on_each_engine(|kind| {
+            let mut relays = start(kind);
+            let keys = relays.keys();
+            relays.engine().is_writable_replica = true;
+            let request = relays.send(0, method, target, API_TOKEN, "", body);
+            relays.wait_until(30 * SECOND, |relays| relays.response(&request).is_some());
+            let status = relays.response(&request).unwrap().status;
+            assert!(matches!(status, 503 | 504), "{method} {target}: {status}");
+            assert_eq!(relays.keys(), keys, "{method} {target}");
+        });
+    }
+}

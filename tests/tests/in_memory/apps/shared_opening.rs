@@ -222,7 +222,7 @@ fn an_unreachable_engine_is_no_absence() {
 }
 
 #[test]
-fn a_publish_or_subscription_to_a_new_channel_costs_one_call_without_a_check_for_a_failover() {
+fn a_publish_or_subscription_to_a_new_channel_costs_one_call_with_one_check_for_a_failover() {
     on_each_engine(|kind| {
         let mut relays = start(kind, &json!({}), &[]);
         let mut socket = relays.socket(0, "/connect", API_TOKEN);
@@ -232,11 +232,11 @@ fn a_publish_or_subscription_to_a_new_channel_costs_one_call_without_a_check_for
             action(&mut relays);
             (relays.engine().script_calls, relays.engine().replication_queries)
         };
-        assert_eq!(cost(&mut |relays| _ = publish(relays, 0, "room:a")), (1, 0));
         assert_eq!(cost(&mut |relays| _ = publish(relays, 0, "room:a")), (1, 1));
-        assert_eq!(cost(&mut |relays| assert_eq!(publish_to_many(relays, 0, 1), 0)), (1, 0));
+        assert_eq!(cost(&mut |relays| _ = publish(relays, 0, "room:a")), (1, 1));
+        assert_eq!(cost(&mut |relays| assert_eq!(publish_to_many(relays, 0, 1), 0)), (1, 1));
         let subscribe = json!({"op": "subscribe", "channel": "room:b"});
-        assert_eq!(cost(&mut |relays| assert_eq!(relays.call(&mut socket, &subscribe)[0]["event"], "open")), (1, 0));
+        assert_eq!(cost(&mut |relays| assert_eq!(relays.call(&mut socket, &subscribe)[0]["event"], "open")), (1, 1));
         // An anonymous reader creates nothing, so these exist for the other relay too.
         assert_eq!(["room:a", "room:0", "room:b"].map(|channel| read(&mut relays, 1, channel, "")), ["200"; 3]);
     });
@@ -267,7 +267,7 @@ fn a_read_that_creates_no_history_checks_that_its_server_is_a_primary() {
 }
 
 #[test]
-fn a_history_that_starts_with_an_outdated_replication_id_keeps_its_cursors() {
+fn a_history_that_starts_before_the_probe_after_a_backup_keeps_its_cursors() {
     let mut relays = start(Kind::Single, &json!({}), &[]);
     // A backup changes the id, which the relays learn only with their next probe.
     relays.engine().back_up(0);

@@ -23,7 +23,6 @@ macro_rules! script {
         Script::new(concat!(
             concat!("#!lua flags=", $flags, "\n"),
             include_str!("../../lua/replication.lua"),
-            include_str!("../../lua/primary.lua"),
             include_str!("../../lua/header.lua"),
             include_str!("mark.lua"),
             "local function open_history(name, packed_limits)\n",

@@ -1,5 +1,5 @@
 -- The end of the function `open_history` in `calls.rs`.
-load_history(name, packed_limits or struct.pack(LIMITS, 0, 0, 0, 0, 0, '0', '0', '0'))
+load_history(name, packed_limits or struct.pack(LIMITS, 0, 0, 0, 0, 0, '0', '0'))
 if not stored_header then
   return nil
 end

@@ -54,6 +54,7 @@ struct Execution<'a> {
     primary: usize,
     slot: Option<u16>,
     has_written: bool,
+    has_read_role: bool,
 }
 
 impl Engine {
@@ -128,7 +129,7 @@ impl Engine {
                 scripts.insert(script.sha.clone(), script.clone());
                 let slot = keys.first().map(|key| slot_of(key));
                 self.run_script(
-                    Execution { script: &script, caller, primary, slot, has_written: false },
+                    Execution { script: &script, caller, primary, slot, has_written: false, has_read_role: false },
                     keys,
                     arguments,
                 )
@@ -173,7 +174,14 @@ impl Engine {
         let (effect, keys) = classify(&name, arguments);
         self.script_commands += 1;
         self.memory_queries += usize::from(name == "INFO" && arguments == [b"memory"]);
-        self.replication_queries += usize::from(name == "INFO" && arguments == [b"replication"]);
+        let reads_role = name == "INFO" && arguments == [b"replication"];
+        self.replication_queries += usize::from(reads_role);
+        execution.has_read_role |= reads_role;
+        // Invariant: no script relies on the server to refuse its writes, because a replica can be writable.
+        assert!(
+            execution.has_read_role || effect == Effect::Reads,
+            "a script runs {name} before it has read its server's role"
+        );
         if self.check_permission(words).is_err() {
             return Err("ERR The user executing the script can't run this command or subcommand".to_owned());
         }
@@ -238,9 +246,10 @@ impl Engine {
     fn info(&self, primary: usize, section: &str) -> String {
         let id = self.primaries[primary].replication_id;
         let Process { run_id, replicated_bytes, previous_id } = self.primaries[primary].process;
+        let role = if self.is_writable_replica { "slave" } else { "master" };
         match section {
             "REPLICATION" => format!(
-                "# Replication\r\nrole:master\r\nmaster_replid:{id:040x}\r\nmaster_replid2:{previous_id:040x}\r\n"
+                "# Replication\r\nrole:{role}\r\nmaster_replid:{id:040x}\r\nmaster_replid2:{previous_id:040x}\r\n"
             ),
             "SERVER" => format!("# Server\r\nrun_id:{run_id:040x}\r\n"),
             "STATS" => format!("# Stats\r\ntotal_net_repl_input_bytes:{replicated_bytes}\r\n"),

@@ -79,6 +79,8 @@ pub struct Engine {
     pub memory_policy: &'static str,
     /// As with `min-replicas-to-write`.
     pub refuses_writes: bool,
+    /// As after a failover with `replica-read-only no`: each primary reports that it is a replica, but still accepts writes.
+    pub is_writable_replica: bool,
     /// The number of Sentinels in the URLs.
     pub sentinels: u16,
     /// Whether a deposed primary has lost its replicas, and only the first Sentinel is on its side of the partition.
@@ -132,6 +134,7 @@ impl Engine {
             counts_memory: false,
             memory_policy: "noeviction",
             refuses_writes: false,
+            is_writable_replica: false,
             sentinels: 1,
             isolates_deposed: false,
             denied: BTreeSet::new(),
