@@ -192,8 +192,8 @@ impl From<Denied> for Problem {
             Denied::NameTooDeep { pattern, is_for_publishing } => refused_by_rules(
                 is_for_publishing,
                 format_args!(
-                    "The rule's pattern \"{pattern}\" matches only one segment after the user. If no user id contains a \
-                     colon, add the pattern \"{pattern}:*\"."
+                    "The rule's pattern \"{pattern}\" matches only one segment after its placeholder. If that claim never \
+                     contains a colon, add the pattern \"{pattern}:*\"."
                 ),
             ),
             Denied::UnescapedClaim { segment, is_for_publishing } => refused_by_rules(

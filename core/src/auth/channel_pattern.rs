@@ -68,7 +68,8 @@ impl ClaimPath {
 enum Segment {
     Literal(Box<str>),
     Wildcard,
-    /// A last `*` that matches only one segment.
+    /// A last `*` that directly follows a placeholder. It matches only one segment, because a backend may not escape the colons of
+    /// a claim: `tenant:acme:eu:deals` may be meant for `acme:eu` and not for `acme`.
     NarrowWildcard,
     Claim(ClaimPath),
 }
@@ -125,23 +126,16 @@ impl ChannelPattern {
             is_in_braces = c == '{' || (is_in_braces && c != '}');
             c == ':' && !is_in_braces
         });
-        let segments: Box<[Segment]> = parts.take(SEGMENTS_MAX + 1).map(Segment::parse).collect::<Result<_, _>>()?;
+        let mut segments: Box<[Segment]> =
+            parts.take(SEGMENTS_MAX + 1).map(Segment::parse).collect::<Result<_, _>>()?;
+        if let [.., Segment::Claim(_), last @ Segment::Wildcard] = &mut *segments {
+            *last = Segment::NarrowWildcard;
+        }
         match &*segments {
             [Segment::Wildcard | Segment::Claim(_), ..] => Err("it must start with the name of a namespace"),
             all if !(2..=SEGMENTS_MAX).contains(&all.len()) => Err("it must have 2 to 8 segments separated by colons"),
             _ => Ok(ChannelPattern(segments)),
         }
-    }
-
-    /// Limits a last `*` that directly follows the user's placeholder to one segment. A backend may not escape the colons
-    /// of a user id, so `stream:acme:ada:1` may be meant for `acme:ada` and not for `acme`.
-    pub(crate) fn for_user(mut self, user: &ClaimPath) -> Self {
-        if let [.., Segment::Claim(claim), last @ Segment::Wildcard] = &mut *self.0
-            && claim.is_same(user)
-        {
-            *last = Segment::NarrowWildcard;
-        }
-        self
     }
 
     #[inline]
@@ -178,8 +172,8 @@ impl ChannelPattern {
         self.0.iter().any(|segment| matches!(segment, Segment::Claim(_)))
     }
 
-    /// Returns whether the pattern covers a valid channel name, or every name that a wildcard matches. After
-    /// [`ChannelPattern::for_user`], that may exclude the names with more segments than the wildcard.
+    /// Returns whether the pattern covers a valid channel name, or every name that a wildcard matches. With
+    /// a `NarrowWildcard`, that excludes the names with more segments than the wildcard.
     pub(crate) fn matches(&self, name: &str, claims: &Value) -> bool {
         self.matches_by(name, |segment, actual| segment.matches(actual, claims))
     }
@@ -192,7 +186,7 @@ impl ChannelPattern {
         })
     }
 
-    /// Whether only the limit of [`ChannelPattern::for_user`] keeps the pattern from covering a name.
+    /// Whether only the limit of a `NarrowWildcard` keeps the pattern from covering a name.
     pub(crate) fn is_too_short_for(&self, name: &str, claims: &Value) -> bool {
         self.0.last() == Some(&Segment::NarrowWildcard)
             && segments(name).count() > self.0.len()

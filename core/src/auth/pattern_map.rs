@@ -120,7 +120,10 @@ mod tests {
             let (right, claims) = (ChannelPattern::parse(&right).unwrap(), json!({"org": org}));
             let wildcard = ChannelName::parse_wildcard(&wildcard).unwrap();
             let mut matching = names().into_iter().filter(|name| wildcard.matches(name));
-            let expected = matching.all(|name| right.matches(name.as_str(), &claims));
+            // A last `*` after a placeholder covers a wildcard partly: its deeper names are checked one by one.
+            let depth = |name: &ChannelName| name.as_str().split(':').count();
+            let is_withheld = |name: &ChannelName| depth(name) > depth(&wildcard) && right.is_too_short_for(name.as_str(), &claims);
+            let expected = matching.all(|name| right.matches(name.as_str(), &claims) || is_withheld(&name));
             prop_assert_eq!(right.matches(wildcard.as_str(), &claims), expected);
             if !right.has_placeholder() {
                 prop_assert_eq!(PatternSet::from_iter([right]).covers(wildcard.as_str()), expected);

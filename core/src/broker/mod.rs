@@ -167,6 +167,7 @@ impl Broker {
             self.store.on_leases(&mut self.shared.bus(cx));
             self.clients.rights.clear(&mut self.shared.bus(cx), &self.settings.namespaces);
             self.clients.rights.review(&mut self.shared.bus(cx), &self.clients.users);
+            self.settings.withholding_rules.clear();
             self.warn_about_feed_sources(cx);
             self.store.on_namespaces_reloaded(&mut self.shared.bus(cx), &self.settings.namespaces);
             store::announce_retentions(&mut self.shared.bus(cx), &self.settings.namespaces);

@@ -59,6 +59,8 @@ pub(super) struct Settings {
     pub(super) namespaces: Arc<Namespaces>,
     pub(super) schedules: Arc<Schedules>,
     pub(super) summaries: Summaries,
+    /// The patterns of the current rules that have been reported for withholding a message from a wildcard.
+    pub(super) withholding_rules: Vec<String>,
 }
 
 impl Settings {
@@ -68,6 +70,7 @@ impl Settings {
             namespaces: Arc::default(),
             schedules: Arc::default(),
             summaries: Summaries::new(0, 0, 0),
+            withholding_rules: Vec::new(),
         }
     }
 }

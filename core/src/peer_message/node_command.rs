@@ -17,6 +17,7 @@ use super::wildcards::WildcardCommand;
 use super::{Ledger, Step, Ticket};
 use crate::auth::account::Account;
 use crate::base::id::{ChannelId, ClientId, ConnId, NodeSession};
+use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::members::{Members, NodeChange};
@@ -110,6 +111,8 @@ pub(crate) enum NodeCommand {
     /// Between shard 0 and each shard: rights from the backend.
     Rights(Box<RightsMessage>),
     Wildcards(WildcardCommand),
+    /// To shard 0: the rule with this pattern has withheld a message of this channel from a wildcard.
+    Withheld(Box<(String, ChannelName)>),
     /// About the idempotency keys of a channel without a history.
     Keys(KeyCommand),
     /// To the directory of the channels. `MulticastResults` follows, with the key of the multicast.

@@ -188,6 +188,12 @@ pub(crate) fn covers_partly(namespaces: &Namespaces, identity: &Identity, patter
     })
 }
 
+/// The pattern of a rule that would let a user receive from a channel if its last `*` matched several segments.
+pub(crate) fn short_pattern(namespaces: &Namespaces, identity: &Identity, name: &ChannelName) -> Option<String> {
+    let (rules, claims) = rules_for(namespaces, identity, name)?;
+    rules.short_pattern(name.as_str(), claims, Permissions { receive: true, send: false }).map(ToString::to_string)
+}
+
 /// The rules and the claims that decide a user's rights on a name. `None` if the token lists its rights.
 fn rules_for<'a>(
     namespaces: &'a Namespaces,

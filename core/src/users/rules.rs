@@ -166,7 +166,7 @@ fn pattern(namespace: &str, node: &Node, user: &ClaimPath) -> Result<ChannelPatt
             user.as_str()
         )));
     }
-    Ok(pattern.for_user(user))
+    Ok(pattern)
 }
 
 fn permission(word: &Node) -> Result<Permissions, String> {
@@ -238,20 +238,23 @@ mod tests {
             assert!(matches("room:{org}:*", "room:7:a", json!({"org": org})), "{org}");
         }
         for org in [json!(null), json!("*"), json!("7:a"), json!("77"), json!(7.0), json!([]), json!({"7": true})] {
+            assert!(!matches("room:{org}:*", "room:7:a", json!({"org": org})), "{org}");
             assert!(!matches("room:{org}:*", "room:7:a:b", json!({"org": org})), "{org}");
         }
         assert!(!matches("room:{org}", "room:null", json!({})));
     }
 
     #[test]
-    fn a_last_wildcard_directly_after_the_user_matches_one_segment() {
+    fn a_last_wildcard_directly_after_a_placeholder_matches_one_segment() {
         let claims = json!({"sub": "a", "oid": "a", "org": "a"});
         for (user, channels, expected) in [
             ("sub", "room:{sub}:*", [true, false, false]),
             ("sub", "room:{/sub}:*", [true, false, false]),
             ("/sub", "room:{sub}:*", [true, false, false]),
             ("oid", "room:{oid}:*", [true, false, false]),
-            ("sub", "room:{org}:*", [true, true, true]),
+            ("sub", "room:{org}:*", [true, false, false]),
+            ("sub", "room:{org}:*:*", [false, true, true]),
+            ("sub", "room:a:*", [true, true, true]),
             ("sub", "room:{sub}:*:*", [false, true, true]),
             ("sub", "room:{sub}:b:*", [false, true, true]),
         ] {

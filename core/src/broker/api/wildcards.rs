@@ -3,11 +3,13 @@
 
 use crate::auth::grant::Denied;
 use crate::auth::tokens::Permissions;
-use crate::base::id::ConnId;
+use crate::base::id::{ConnId, FIRST_SHARD};
 use crate::base::name::ChannelName;
 use crate::broker::Broker;
 use crate::broker::bus::interface::{AdapterId, Key, WildcardRefusal};
 use crate::context::Cx;
+use crate::peer_message::NodeCommand;
+use crate::telemetry::event::Event;
 use crate::users::{Principal, authorization};
 
 impl Broker {
@@ -34,6 +36,31 @@ impl Broker {
     pub(crate) fn rules_cover(&self, principal: &Principal, name: &ChannelName) -> bool {
         let identity = principal.identity().map(|identity| &**identity);
         principal.has_api_token() || authorization::permissions(&self.settings.namespaces, identity, name).receive
+    }
+
+    /// Tells the operator that a wildcard has not received a message because the name is too deep for its subscriber's rule.
+    #[cold]
+    pub(crate) fn report_withheld(&mut self, cx: &mut Cx, principal: &Principal, name: &ChannelName) {
+        let namespaces = &self.settings.namespaces;
+        if let Some(rule) =
+            principal.identity().and_then(|identity| authorization::short_pattern(namespaces, identity, name))
+        {
+            self.on_withheld(cx, rule, name.clone());
+        }
+    }
+
+    /// Each shard reports a rule's pattern once to shard 0, which logs it once.
+    pub(in crate::broker) fn on_withheld(&mut self, cx: &mut Cx, rule: String, name: ChannelName) {
+        if self.settings.withholding_rules.contains(&rule) {
+            return;
+        }
+        self.settings.withholding_rules.push(rule.clone());
+        if self.addr().1 == FIRST_SHARD {
+            let remedy = format!("If the claim before the last * never contains a colon, add the pattern {rule}:*");
+            cx.report(Event::WildcardWithheld { channel: name.to_string(), rule, remedy });
+        } else {
+            self.send_command(cx, FIRST_SHARD, NodeCommand::Withheld(Box::new((rule, name))));
+        }
     }
 
     /// Call [`Broker::authorize_wildcard`] first. `snapshot` is the most channels in the snapshot, or `None` for no snapshot.

@@ -92,6 +92,10 @@ impl Broker {
                 }
             }
             NodeCommand::Wildcards(node_command) => self.clients.wildcards.on_command(bus, from, node_command),
+            NodeCommand::Withheld(report) => {
+                let (rule, name) = *report;
+                self.on_withheld(cx, rule, name);
+            }
             NodeCommand::Keys(command) => {
                 let sent = self.requests.publishes.on_key_command(bus, from, command);
                 self.send_receipts(cx, sent);

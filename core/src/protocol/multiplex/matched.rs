@@ -60,6 +60,12 @@ impl<'a> Delivery<'a> {
         let echo = wildcard.echo;
         let has_uncovered =
             wildcard.is_partly_covered && self.items.iter().any(|item| session.is_uncovered(key, &item.name));
+        let is_withheld = |item: &&MatchedItem| {
+            matches!(item.content, MatchedContent::Messages(..)) && session.is_uncovered(key, &item.name)
+        };
+        if has_uncovered && let Some(item) = self.items.iter().find(is_withheld) {
+            session.report_withheld(key, &item.name);
+        }
         let conn = Some(session.client.conn());
         let view = View {
             format: session.client.format,

@@ -23,6 +23,8 @@ pub(super) struct Wildcard {
     pub(super) request: Option<Key>,
     /// Whether the subscriber's access rule excludes names with more segments than the pattern, as the rule `device:{sub}:*` does.
     pub(super) is_partly_covered: bool,
+    /// Whether such a name has been reported to the operator.
+    pub(super) has_reported_withheld: bool,
     pub(super) echo: bool,
     pub(super) has_snapshots: bool,
     /// Whether its snapshot waits for room on the connection.

@@ -107,6 +107,7 @@ impl Session<'_, '_> {
             key,
             request: Some(request),
             is_partly_covered: false,
+            has_reported_withheld: false,
             echo: options.echo,
             has_snapshots,
             awaits_room: false,
@@ -162,6 +163,13 @@ impl Session<'_, '_> {
     pub(super) fn is_uncovered(&self, key: Key, name: &ChannelName) -> bool {
         self.client.wildcards.iter().any(|wildcard| wildcard.key == key && wildcard.needs_right_for(name))
             && !self.io.broker.rules_cover(&self.client.principal, name)
+    }
+
+    /// Reports the first uncovered name of a wildcard to the operator. Its subscriber must not learn that the channel exists.
+    pub(super) fn report_withheld(&mut self, key: Key, name: &ChannelName) {
+        if self.wildcard(key).is_some_and(|wildcard| !std::mem::replace(&mut wildcard.has_reported_withheld, true)) {
+            self.io.broker.report_withheld(&mut self.io.cx, &self.client.principal, name);
+        }
     }
 
     /// Removes a wildcard here and at the broker.
@@ -297,8 +305,11 @@ impl Session<'_, '_> {
         let mut out = BytesMut::new();
         let mut pieces = Vec::new();
         for (name, batch) in values {
-            if !self.client.principal.has_api_token() && is_guarded(self.io, name, None) || self.is_uncovered(key, name)
-            {
+            if !self.client.principal.has_api_token() && is_guarded(self.io, name, None) {
+                continue;
+            }
+            if self.is_uncovered(key, name) {
+                self.report_withheld(key, name);
                 continue;
             }
             self.io.broker.metrics_mut().messages_out(1, batch.frames.len());

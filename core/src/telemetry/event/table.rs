@@ -184,6 +184,9 @@ events! {
     Warn "namespaces-reload-failed" NamespacesReloadFailed { reason: String }
     /// At startup or after a reload, this many channels differ from their namespace in these settings.
     Warn "namespace-channels-differ" NamespaceChannelsDiffer { namespace: String, channels: u64, settings: String, remedy: String }
+    /// A wildcard has not received a message of this channel, whose name is too deep for the pattern `rule`. It is logged once per pattern
+    /// after a start or a reload.
+    Warn "wildcard-withheld" WildcardWithheld { channel: String, rule: String, remedy: String }
     /// Another node has other namespaces or JWT settings than this one.
     Warn "node-settings-differ" NodeSettingsDiffer { node: NodeId, settings: String }
     /// Another node has the same namespaces and JWT settings as this one again.

@@ -97,7 +97,7 @@ fn rules_match_claims_segment_by_segment() {
     let staff = json!({"realm_access": {"roles": ["a", "staff"]}, "verified": true});
     for (claims, name, expected) in [
         (json!({"org_id": "acme"}), "room:acme:1", "rs"),
-        (json!({"org_id": "acme"}), "room:acme:1:thread:7", "rs"),
+        (json!({"org_id": "acme"}), "room:acme:1:thread:7", ""),
         (json!({"org_id": "acme"}), "room:acme", ""),
         (json!({"org_id": "acme"}), "room:Acme:1", ""),
         (json!({"org_id": ["x", "acme"]}), "room:acme:1", "rs"),

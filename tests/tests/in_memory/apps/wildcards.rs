@@ -17,7 +17,7 @@ const MOMENT: Duration = Duration::from_millis(1);
 
 fn namespaces() -> Value {
     let device = json!([
-        {"channels": "device:{org}:*", "may": ["receive", "send"]},
+        {"channels": ["device:{org}:*", "device:{org}:*:*"], "may": ["receive", "send"]},
         {"channels": "device:public:*", "may": "receive", "anonymous": true},
     ]);
     json!({
@@ -547,7 +547,8 @@ fn a_large_snapshot_takes_bounded_steps_and_waits_for_its_reader() {
 }
 
 fn own_devices(channels: &Value) -> Value {
-    let allow = json!([{"channels": channels, "may": "receive"}, {"channels": "device:{org}:*", "may": "receive"}]);
+    let of_org = ["device:{org}:*", "device:{org}:*:*"];
+    let allow = json!([{"channels": channels, "may": "receive"}, {"channels": of_org, "may": "receive"}]);
     json!({"device": {"pattern": "pub-sub", "history": {"size": 1}, "wildcards": true, "allow": allow}})
 }
 
@@ -601,4 +602,30 @@ fn a_reload_narrows_a_wildcard_that_was_covered_whole() {
     app.node.reload(&Reload::namespaces(Ok(narrow.as_bytes()), &Config::default()));
     run(&mut app, 10);
     assert_eq!(depths(&mut app, &mut socket), "a");
+}
+
+#[test]
+fn a_message_that_is_too_deep_for_a_tenants_rule_is_withheld_and_logged_once() {
+    let namespaces = own_devices(&json!("device:{tenant}:*"));
+    let mut app = App::start(&namespaces, &["WRS_PING_INTERVAL=1h"]);
+    let warnings = |app: &App| -> Vec<String> {
+        app.node.lines.iter().filter(|line| line.contains("wildcard-withheld")).cloned().collect()
+    };
+    let bob = app.jwt("bob", &json!({"tenant": "ada"}));
+    let mut sockets = [(); 4].map(|()| snapshot(&mut app, "device:ada:*", &bob).0);
+    post(&mut app, "device:ada:1", "a");
+    assert!(sockets.iter_mut().all(|socket| lines(&mut app, socket).len() == 1) && warnings(&app).is_empty());
+    for _ in 0..2 {
+        assert_eq!(depths(&mut app, &mut sockets[0]), "a");
+    }
+    let [warning] = &warnings(&app)[..] else { panic!("{:?}", warnings(&app)) };
+    assert!(
+        warning.contains("device:ada:1:temp") && warning.contains("add the pattern device:{tenant}:*:*"),
+        "{warning}"
+    );
+
+    // A snapshot withholds them too.
+    app.node.reload(&Reload::namespaces(Ok(namespaces.to_string().as_bytes()), &Config::default()));
+    assert_eq!(snapshot(&mut app, "device:ada:*", &bob).1, ["device:ada:1 a", "synced device:ada:* false"]);
+    assert_eq!(warnings(&app).len(), 2);
 }
