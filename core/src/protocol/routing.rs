@@ -63,7 +63,7 @@ fn check_api_token(config: &Config, broker: &Broker, head: &RequestHead, body: &
 /// While `WRS_AUTH` is unset, another site's page can manage only a channel whose token it has.
 #[inline(never)]
 fn check_page(io: &mut Io, head: &RequestHead, route: &Route) -> Result<(), Problem> {
-    let Err(refusal) = api::refuse_foreign_page(io.cx.config, head) else { return Ok(()) };
+    let Err(refusal) = api::refuse_foreign_page(io.cx.config, head, route) else { return Ok(()) };
     let has_token = Credentials::of(head.target.query(), &head.headers).offer_channel();
     match route {
         Route::Channel(ChannelRef::Id(id), _) if has_token => {

@@ -83,13 +83,16 @@ fn a_name_that_merely_resolves_to_loopback_is_refused() {
 }
 
 #[test]
-fn an_image_on_another_site_changes_nothing() {
+fn an_image_or_a_prefetch_of_another_site_changes_nothing() {
     scenario(|runtime| {
         let server = runtime.start(&["WRS_BROWSER_ONLY=true"]);
         let channel = server.channel("echo");
         for path in ["/channels/create?pattern=echo".to_owned(), format!("{}/delete", channel.resource())] {
             assert_refused(&server.send("GET", &path, &[("Sec-Fetch-Site", "cross-site"), GZIP], ""), "address bar");
-            assert!(server.send("GET", &path, &[("Sec-Fetch-Site", "none"), GZIP], "").status < 300);
+            let address_bar = [("Sec-Fetch-Site", "none"), ("Sec-Fetch-Mode", "navigate"), GZIP];
+            let prefetch = [&address_bar[..], &[("Sec-Purpose", "prefetch")]].concat();
+            assert_refused(&server.send("GET", &path, &prefetch, ""), "address bar");
+            assert!(server.send("GET", &path, &address_bar, "").status < 300);
         }
     });
 }

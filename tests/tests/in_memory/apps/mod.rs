@@ -3,6 +3,7 @@
 // Tests report failures by panicking.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
+mod address_bar;
 mod app;
 mod auth;
 mod authorize;
