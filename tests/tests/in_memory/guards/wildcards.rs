@@ -25,6 +25,7 @@ fn start(via: Via, resources: Option<&str>) -> World {
     let allow = json!([
         {"channels": "room:{org}:*", "may": "receive"},
         {"channels": "room:{sub}:*", "may": "receive"},
+        {"channels": ["room:{team}:*", "room:{team}:*:*"], "may": "receive"},
         {"channels": "room:*", "may": "send"},
         {"channels": "room:public:*", "may": "receive", "anonymous": true},
     ]);
@@ -105,11 +106,15 @@ fn a_right_must_cover_the_whole_pattern() {
 }
 
 #[test]
-fn a_users_own_wildcard_reveals_nothing_of_a_user_whose_id_begins_with_theirs() {
+fn a_wildcard_reveals_nothing_of_a_user_or_tenant_whose_id_begins_with_the_subscribers() {
     const NAMES: [&str; 2] = ["room:acme:7", "room:acme:ada:8"];
     for via in columns() {
         let world = &mut start(via, None);
-        for (claims, expected) in [(json!({"sub": "acme"}), &NAMES[..1]), (json!({"org": "acme"}), &NAMES[..])] {
+        for (claims, expected) in [
+            (json!({"sub": "acme"}), &NAMES[..1]),
+            (json!({"org": "acme"}), &NAMES[..1]),
+            (json!({"team": "acme"}), &NAMES[..]),
+        ] {
             let client = subscribe(world, &user(world, &claims), "room:acme:*");
             assert_eq!(seen_of(world, client, &NAMES), expected, "{claims} on {via:?}");
             world.disconnect(client);
