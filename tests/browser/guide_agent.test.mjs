@@ -8,7 +8,7 @@ import { dirname, join, resolve } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { build } from 'esbuild';
 import { eventually, startBrowser, withoutChromium } from './browser.mjs';
-import { TSCONFIG, blocks } from './guides.mjs';
+import { TSCONFIG, allowEscapes, blocks } from './guides.mjs';
 import { ROOT, createProject } from './installed.mjs';
 import { BINARY, startNode } from './node_of_wrs.mjs';
 import { useTransport } from './transports.mjs';
@@ -46,6 +46,7 @@ describe("the guide's agent", { skip: withoutChromium }, () => {
   before(async () => {
     project = createProject(['@ai-sdk/react', 'ai', 'libsql', 'zod']);
     project.run(resolve(BINARY), 'init');
+    allowEscapes(project.folder, 'guide-stream');
     appendFileSync(join(project.folder, 'wrs.toml'), `\n${blocks('guide-stream', /toml/)[0]}`);
     node = await startNode({ WRS_CONFIG: join(project.folder, 'wrs.toml'), WRS_DATA_DIR: join(project.folder, 'data') });
     for (const name of [...ENTRY_POINTS, 'backend.ts', 'agent.ts', 'app/agent/page.tsx']) {

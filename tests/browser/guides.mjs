@@ -48,9 +48,16 @@ export function writeFiles(folder, adapt) {
   edit(join(folder, 'web/src/App.tsx'), (text) => text.replace('import Chat', `${imports}$&`).replace('<Chat />', `$&${elements}`));
 }
 
+// Follows the instruction that each of these pages must have, because its code uses `segment`.
+export function allowEscapes(folder, ...pages) {
+  for (const page of pages) assert.match(readFileSync(join(ROOT, `docs/${page}.md`), 'utf8'), /set `escapes = true` at the top of `wrs.toml`/, page);
+  edit(join(folder, 'wrs.toml'), (text) => `escapes = true\n${text}`);
+}
+
 // Makes the guides' changes to the file of `wrs init`.
 export function editConfiguration(folder) {
   const path = join(folder, 'wrs.toml');
+  allowEscapes(folder, 'guide-stream', 'guide-job', 'guide-tasks', 'guide-notify');
   edit(path, (text) => text.replace('[namespaces.room]\n', `$&${blocks('guide-chat', /toml/)[0]}`));
   edit(path, (text) => text.replace(/^queue = .*\n/m, blocks('guide-job', /toml/)[0]));
   edit(path, (text) => text.replace(/^\[namespaces\.user\]\n(.+\n)+/m, blocks('guide-notify', /toml/)[0]));

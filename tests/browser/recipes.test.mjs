@@ -8,7 +8,7 @@ import { after, before, describe, test } from 'node:test';
 import { compileScript, parse } from 'vue/compiler-sfc';
 import { startServer } from '../../clients/js/testing/index.js';
 import { eventually, startBrowser, withoutChromium } from './browser.mjs';
-import { FILE, blocks } from './guides.mjs';
+import { FILE, allowEscapes, blocks } from './guides.mjs';
 import { ROOT, createProject } from './installed.mjs';
 import { BINARY } from './node_of_wrs.mjs';
 import { freePort } from './ports.mjs';
@@ -91,6 +91,7 @@ describe('the recipes', { skip: withoutChromium }, () => {
     project = createProject(['vue']);
     process.env.WRS_BIN = resolve(BINARY);
     project.run(process.env.WRS_BIN, 'init');
+    allowEscapes(project.folder, 'recipes');
     append('wrs.toml', blocks('recipes', /toml/).join('\n'));
     [server, browser] = await Promise.all([startServer({ config: join(project.folder, 'wrs.toml') }), startBrowser()]);
     await writeProject();

@@ -46,6 +46,16 @@ impl Project {
     }
 }
 
+#[test]
+fn the_file_of_init_refuses_an_id_that_looks_like_the_escaped_one_of_another_user() {
+    scenario(|runtime| {
+        let project = Project::new(runtime);
+        let server = project.start();
+        let refusal = project.run(&server, &["pub", "user:sam!2024", "hello"]).unwrap_err();
+        assert!(refusal.contains("escapes = true"), "{refusal}");
+    });
+}
+
 #[cfg(unix)]
 #[test]
 fn the_commands_that_init_prints_work() {
