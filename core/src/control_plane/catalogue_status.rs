@@ -18,6 +18,8 @@ pub(super) struct CatalogueStatus {
     /// The last number that was confirmed to the shards.
     confirmed: u64,
     has_revocations: bool,
+    /// Whether the storage may hold data of no channel, such as stored schedules.
+    has_stored_data: bool,
     /// Whether a durable channel exists or has existed.
     has_storage: bool,
 }
@@ -31,13 +33,17 @@ impl CatalogueStatus {
         self.channels > 0
     }
 
-    /// What this node would lose by joining another cluster: its channels, and its revocations counted as one.
+    /// What this node would lose by joining another cluster: its channels, and its revocations and other stored data counted as one.
     pub(super) fn data_count(&self) -> u64 {
-        self.channels + u64::from(self.has_revocations)
+        self.channels + u64::from(self.has_revocations || self.has_stored_data)
     }
 
     pub(super) fn set_has_revocations(&mut self, has_revocations: bool) {
         self.has_revocations = has_revocations;
+    }
+
+    pub(super) fn set_has_stored_data(&mut self, has_stored_data: bool) {
+        self.has_stored_data = has_stored_data;
     }
 
     pub(super) fn set_has_storage(&mut self, has_storage: bool) {
@@ -70,10 +76,11 @@ impl CatalogueStatus {
         }
     }
 
-    /// Forgets the channels and token revocations of the cluster that this node has left.
+    /// Forgets the channels, token revocations and stored data of the cluster that this node has left.
     pub(super) fn discard_data(&mut self) {
         self.channels = 0;
         self.has_revocations = false;
+        self.has_stored_data = false;
     }
 
     /// Records that the change or snapshot with this number contains `channel`, which may need a confirmation.

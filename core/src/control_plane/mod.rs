@@ -351,6 +351,11 @@ impl Cluster {
         self.catalogue.set_has_revocations(has_revocations);
     }
 
+    /// Records whether the storage may hold data of no channel, such as stored schedules.
+    pub(crate) fn set_has_stored_data(&mut self, has_stored_data: bool) {
+        self.catalogue.set_has_stored_data(has_stored_data);
+    }
+
     /// Records whether a durable channel exists or has existed.
     pub(crate) fn set_has_storage(&mut self, has_storage: bool) {
         self.catalogue.set_has_storage(has_storage);

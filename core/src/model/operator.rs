@@ -138,7 +138,7 @@ impl fmt::Display for Done {
 /// Why an operation failed, with the HTTP status.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Refused {
-    /// This node would lose its channels (409).
+    /// This node would lose its channels, revocations or stored schedules (409).
     WouldLoseChannels,
     /// This node would leave another cluster (409).
     WouldLeaveCluster,
@@ -167,7 +167,9 @@ pub(crate) enum Refused {
 impl fmt::Display for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Refused::WouldLoseChannels => f.write_str("this node would lose its channels; use force to join anyway"),
+            Refused::WouldLoseChannels => f.write_str(
+                "this node would lose its channels, revocations or stored schedules; use force to join anyway",
+            ),
             Refused::WouldLeaveCluster => {
                 f.write_str("this node would leave its current cluster; use force to join anyway")
             }

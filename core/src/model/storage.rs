@@ -114,6 +114,14 @@ impl Overview {
         if self.leader.replicas.is_empty() { &self.local } else { &self.leader }
     }
 
+    /// Whether the partition may hold data although the catalogue has no channel: stored schedules, or channels that the catalogue has
+    /// lost. The data of deleted channels does not count, but its size cannot be told from that of schedules until it is purged.
+    pub(crate) fn may_outlive_channels(&self, storage: &StorageState) -> bool {
+        let has_report = !self.leader.replicas.is_empty();
+        let has_orphans = self.leader.channels > storage.tombstones.len() as u64;
+        storage.founding.is_some() && (has_orphans || storage.has_format_7 && (!has_report || self.leader.bytes > 0))
+    }
+
     /// A replica on a node that is not live does not vote, whatever the last leader has reported.
     pub(crate) fn replicas(&self, members: &Members) -> impl Iterator<Item = ReplicaState> {
         self.group_status().replicas.iter().map(move |replica| {

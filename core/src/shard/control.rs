@@ -302,6 +302,7 @@ impl Control {
                 self.has_work = true;
                 return self.links.send_urgently(now, node, &link_message);
             }
+            ControlRequest::StorageReported => return self.update_stored_data(io),
             ControlRequest::StorageFailed(why) => fail(io, why),
             ControlRequest::Fail | ControlRequest::SiblingAtLastBatch => {
                 debug_assert!(false, "every shard handles this itself")
@@ -465,9 +466,15 @@ impl Control {
         }
     }
 
+    fn update_stored_data(&mut self, io: &Io) {
+        let storage = io.broker.catalogue().storage();
+        self.cluster.set_has_stored_data(io.broker.storage_overview().may_outlive_channels(storage));
+    }
+
     fn on_applied(&mut self, io: &mut Io, number: u64) {
         self.cluster.set_has_revocations(io.broker.catalogue().revocations().any_active(io.broker.millis() / 1_000));
         self.cluster.set_has_storage(io.broker.has_storage());
+        self.update_stored_data(io);
         if !io.broker.hold_acknowledgement(number) {
             self.applied_here = number;
             self.report_applied(io.cx.now);

@@ -223,6 +223,7 @@ impl Dispatcher<'_> {
                 | ControlRequest::SiblingDrained
                 | ControlRequest::SiblingResponded(_)
                 | ControlRequest::StorageFailed(_)
+                | ControlRequest::StorageReported
                 | ControlRequest::DropLink(_)
                 | ControlRequest::SendUrgently(..),
                 None,

@@ -249,6 +249,12 @@ impl Replica {
         status.tasks = totals.tasks;
     }
 
+    /// Whether the store is charged no bytes, and whether no channel has data.
+    pub(super) fn emptiness(&self) -> (bool, bool) {
+        let totals = self.machine.totals();
+        (totals.bytes == 0, totals.channels == 0)
+    }
+
     pub(super) fn format(&self) -> u32 {
         self.machine.format()
     }

@@ -4,7 +4,7 @@ use super::context::Context;
 use super::lifecycle::Lifecycle;
 use crate::protocol::{Output, Status};
 
-/// How often changes other than those of the health, the leadership and the members are reported.
+/// How often changes other than those of the health, the leadership, the members and the store's emptiness are reported.
 const INTERVAL_MS: u64 = 1_000;
 
 #[derive(Default)]
@@ -28,7 +28,9 @@ impl Reporter {
         let leadership = replica.and_then(|replica| replica.leadership());
         let reported_members = self.reported.replicas.iter().map(|replica| (replica.node, replica.is_voter));
         let is_unchanged = (health, leadership) == (self.reported.health, self.reported.leadership)
-            && replica.is_none_or(|replica| replica.members(cx).eq(reported_members));
+            && replica.is_none_or(|replica| replica.members(cx).eq(reported_members))
+            // A node decides by this whether it may join another cluster.
+            && replica.is_none_or(|replica| replica.emptiness() == (self.reported.bytes == 0, self.reported.channels == 0));
         if is_unchanged && cx.now < self.next_at {
             return;
         }

@@ -530,6 +530,8 @@ pub(crate) enum ControlRequest {
     DropLink(NodeSession),
     /// A heartbeat or a similar message, which must not wait behind other messages and may be lost.
     SendUrgently(NodeSession, Box<crate::peer_message::LinkMessage>),
+    /// The storage's leader has reported its status.
+    StorageReported,
     /// The files of the durable channels could not be synced.
     StorageFailed(String),
     /// The node cannot continue.

@@ -154,3 +154,25 @@ fn only_a_manager_can_publish_with_the_name_or_the_group_of_a_stored_schedule() 
     assert_eq!(post(&scoped, "jobs:a/messages?group=schedule:digest", "other"), 403);
     assert_eq!(post(&user, "jobs:b/messages", "digest"), 200);
 }
+
+#[test]
+fn a_schedule_whose_queue_is_gone_keeps_its_node_from_joining_another_cluster() {
+    let mut jobs = server(&["WRS_CLUSTER_SECRET=0123456789abcdef0123456789abcdef"]);
+    // A refusal is immediate. Otherwise the node dials that address, where nobody responds.
+    let is_refused = |jobs: &mut Jobs| {
+        let conn = jobs.app.send("POST", "/cluster/join/127.0.0.1:4001", API_TOKEN, "", "");
+        jobs.app.wait(SECOND / 10);
+        let response = jobs.app.node.response(conn);
+        response
+            .is_some_and(|response| response.status == 409 && body(&response).to_string().contains("stored schedules"))
+    };
+    assert_eq!(jobs.put_schedule("digest", "@yearly"), 201);
+    jobs.app.wait(3 * SECOND);
+    jobs.app.manage("DELETE", "/channels/jobs:a", "");
+    assert!(is_refused(&mut jobs));
+    jobs.app.wait(10 * SECOND);
+    assert_eq!(jobs.app.manage("GET", "/channels", ""), json!([]));
+    assert!(is_refused(&mut jobs));
+    assert_eq!(jobs.schedule("DELETE", "/digest", "").0, 200);
+    assert!(!is_refused(&mut jobs));
+}

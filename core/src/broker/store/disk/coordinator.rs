@@ -18,6 +18,7 @@ use crate::base::time::Time;
 use crate::base::versions::FORMAT_7_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::bus::control::{ControlRequests, Proposer};
+use crate::broker::bus::interface::ControlRequest;
 use crate::context::Phase;
 use crate::model::catalogue::Command;
 use crate::model::storage::{Overview, StorageCommand};
@@ -179,7 +180,8 @@ impl Coordinator {
     }
 
     /// A deposed leader's report can arrive after its successor's.
-    fn record_leader(&mut self, bus: &Bus, from: NodeSession, status: Status) {
+    fn record_leader(&mut self, bus: &mut Bus, from: NodeSession, status: Status) {
+        bus.request_control(ControlRequest::StorageReported);
         let current = &mut self.overview.leader;
         let known = current.leadership.filter(|known| bus.members().node_of(NodeSession(known.session)).is_some());
         match (status.leadership, known) {
