@@ -9,6 +9,7 @@ pub(crate) mod cursor;
 pub(crate) mod dense;
 pub(crate) mod duration;
 pub(crate) mod error_code;
+pub(crate) mod error_list;
 pub(crate) mod hint;
 pub(crate) mod id;
 pub(crate) mod lookup_map;

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{Config, Options, Parsed};
+use crate::base::error_list::ErrorList;
 use crate::settings::{self as internal, BridgeSettings, ConfigError, HostFacts};
 use crate::telemetry::event::{Event, LogEvent};
 use crate::users::schedules::Schedules;
@@ -28,6 +29,22 @@ pub fn preview_schedules(options: &Options, config: &Config, now: Duration) -> S
 /// Adds the line of the configuration file to a message about a setting, and replaces variables with the keys or flags in use.
 pub fn explain(options: &Options, message: &str) -> String {
     options.sources.explain(message)
+}
+
+/// Like [`Options::load`], but it also returns every error in the settings. Such a setting has its default, so after an error the
+/// result is fit only for further checks. [`explain`] leaves out their errors that follow from these.
+///
+/// # Errors
+/// The command line is invalid, or the configuration file is unreadable or not TOML.
+pub fn load_with_errors(
+    args: impl IntoIterator<Item = OsString>,
+    env: impl IntoIterator<Item = (OsString, OsString)>,
+    host: &HostFacts,
+    read: impl Fn(&Path, usize) -> Result<Vec<u8>, String>,
+) -> Result<((Parsed, Options), Vec<ConfigError>), ConfigError> {
+    let mut invocation = internal::load_with_errors(args, env, host, &read)?;
+    let errors = invocation.sources.take_errors();
+    Ok((Options::split(invocation), errors))
 }
 
 /// Like [`Options::load`], for `wrs test-server`. It takes only the namespaces and size limits from the file, and no setting from `env`.
@@ -91,11 +108,15 @@ fn try_reload(
     read: &impl Fn(&Path, usize) -> Result<Vec<u8>, String>,
 ) -> Result<Reloaded, String> {
     let mut warnings = Vec::new();
-    let (sources, mut new) = options.sources.reread(read, &mut warnings).map_err(|error| error.to_string())?;
+    let (mut sources, mut new) = options.sources.reread(read, &mut warnings).map_err(|error| error.to_string())?;
+    let mut errors = ErrorList::default();
+    sources.take_errors().iter().for_each(|error| errors.add(error.to_string()));
+    let more =
+        sources.file().and_then(|_| errors.check(users::prepare(&mut new, read).map_err(|why| sources.explain(&why))));
+    let more = errors.finish(more.unwrap_or_default())?;
     let keys = options.sources.needing_restart(&sources).join(", ");
     let mut reloaded = Reloaded::default();
     if let Some(path) = sources.file() {
-        let more = users::prepare(&mut new, read).map_err(|why| sources.explain(&why))?;
         warnings.extend(more.iter().map(|warning| sources.explain(warning)));
         // The other settings stay as they are, so the namespaces must be valid and safe with those too.
         let mut next = internal::Config { namespaces: new.namespaces, schedules: new.schedules, ..running };

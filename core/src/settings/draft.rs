@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use super::invalid::InvalidSettings;
 use super::values::{MESSAGES_MIN, NEEDS_CLUSTER_SECRET};
 use super::{Auth, Config, HostFacts, Origin, Origins, Rules, SHARDS_MAX, Secret, TlsPaths, clients_max_by_open_files};
 
@@ -53,34 +54,45 @@ impl Draft {
     }
 
     /// Fills in the defaults that depend on something and checks what takes more than one variable. Warnings are
-    /// added to `warnings`.
-    pub(super) fn finish(mut self, host: &HostFacts, warnings: &mut Vec<String>) -> Result<Config, Conflict> {
-        self.take_auth(warnings)?;
-        self.take_tls(warnings)?;
+    /// added to `warnings`. Also returns the conflicts, apart from those that follow from an `invalid` setting.
+    pub(super) fn finish(
+        mut self,
+        host: &HostFacts,
+        invalid: &mut InvalidSettings,
+        warnings: &mut Vec<String>,
+    ) -> (Config, Vec<String>) {
+        let mut conflicts = Vec::new();
+        // Without the setting that each of these asks for, further checks would fail.
+        for (result, missing) in [(self.take_auth(warnings), "WRS_AUTH_TOKEN"), (self.take_tls(warnings), "WRS_SSL")] {
+            if let Err(why) = result {
+                conflicts.extend((!invalid.cause(&why)).then_some(why));
+                invalid.add(missing);
+            }
+        }
+        let mut more = Vec::from_iter(self.take_node_tls().err());
+        self.take_scheme();
         self.list_own_origin();
         self.take_machine(host, warnings);
-        self.take_limits(warnings)?;
-        check_cluster(&self.config, warnings)?;
+        self.take_limits(warnings, &mut more);
+        check_cluster(&self.config, warnings, &mut more);
         self.know_secret_as_written();
         let config = self.config;
         if config.has_cluster_port() && config.api_port == config.node_port && config.api_port != 0 {
-            return Err(conflict(format!(
-                "WRS_API_PORT and WRS_NODE_PORT must differ, but both are {}",
-                config.api_port
-            )));
+            more.push(format!("WRS_API_PORT and WRS_NODE_PORT must differ, but both are {}", config.api_port));
         }
-        check_listeners(&config)?;
-        check_jsonp(&config)?;
+        check_listeners(&config, &mut more);
+        more.extend(check_jsonp(&config).err());
+        conflicts.extend(more.into_iter().filter(|why| !invalid.cause(why)));
         if config.is_open() {
             warnings.push(format!(
                 "listening on {} with WRS_AUTH=false: anyone who can reach this machine can create, list and delete channels",
                 config.bind
             ));
         }
-        Ok(config)
+        (config, conflicts)
     }
 
-    fn take_auth(&mut self, warnings: &mut Vec<String>) -> Result<(), Conflict> {
+    fn take_auth(&mut self, warnings: &mut Vec<String>) -> Result<(), String> {
         self.config.api_token = self.auth_token.clone();
         self.config.is_auth_declined = self.auth == Some(false);
         if self.config.is_auth_declined {
@@ -92,8 +104,8 @@ impl Draft {
         }
         let token = match self.auth_token.take() {
             Some(token) => token,
-            None if self.auth.is_some() => return Err(conflict("WRS_AUTH=true requires WRS_AUTH_TOKEN")),
-            None if self.auth_rules.is_some() => return Err(conflict("WRS_AUTH_RESOURCES requires WRS_AUTH_TOKEN")),
+            None if self.auth.is_some() => return Err("WRS_AUTH=true requires WRS_AUTH_TOKEN".into()),
+            None if self.auth_rules.is_some() => return Err("WRS_AUTH_RESOURCES requires WRS_AUTH_TOKEN".into()),
             None => return Ok(()),
         };
         if !token.expose().iter().all(|&b| is_tchar(b)) {
@@ -107,7 +119,7 @@ impl Draft {
         Ok(())
     }
 
-    fn take_tls(&mut self, warnings: &mut Vec<String>) -> Result<(), Conflict> {
+    fn take_tls(&mut self, warnings: &mut Vec<String>) -> Result<(), String> {
         self.config.tls = match (self.ssl, self.ssl_cert.take(), self.ssl_key.take()) {
             (None | Some(false), None, None) => None,
             (Some(false), cert, _) => {
@@ -116,18 +128,26 @@ impl Draft {
                 None
             }
             (_, Some(cert), Some(key)) => Some(TlsPaths { cert, key }),
-            (Some(true), _, _) => return Err(conflict("WRS_SSL=true requires WRS_SSL_CERT_PATH and WRS_SSL_KEY_PATH")),
-            (None, _, _) => return Err(conflict("WRS_SSL_CERT_PATH and WRS_SSL_KEY_PATH must be set together")),
+            (Some(true), _, _) => return Err("WRS_SSL=true requires WRS_SSL_CERT_PATH and WRS_SSL_KEY_PATH".into()),
+            (None, _, _) => return Err("WRS_SSL_CERT_PATH and WRS_SSL_KEY_PATH must be set together".into()),
         };
+        Ok(())
+    }
+
+    fn take_node_tls(&mut self) -> Result<(), String> {
         self.config.node_tls = match (self.node_cert.take(), self.node_key.take()) {
             (Some(cert), Some(key)) => Some(TlsPaths { cert, key }),
             (None, None) => None,
-            _ => return Err(conflict("WRS_NODE_SSL_CERT_PATH and WRS_NODE_SSL_KEY_PATH must be set together")),
+            _ => return Err("WRS_NODE_SSL_CERT_PATH and WRS_NODE_SSL_KEY_PATH must be set together".into()),
         };
+        Ok(())
+    }
+
+    /// Fills in the defaults that depend on whether the API has TLS.
+    fn take_scheme(&mut self) {
         let has_tls = self.config.tls.is_some();
         self.config.public_ssl = self.public_ssl.unwrap_or(has_tls);
         self.config.api_port = self.api_port.unwrap_or(if has_tls { 8443 } else { 8080 });
-        Ok(())
     }
 
     /// The node's own pages may use it when others are listed. They are known by `Host`, too, but a proxy may have replaced that.
@@ -168,29 +188,29 @@ impl Draft {
         }
     }
 
-    fn take_limits(&mut self, warnings: &mut Vec<String>) -> Result<(), Conflict> {
+    fn take_limits(&mut self, warnings: &mut Vec<String>, conflicts: &mut Vec<String>) {
         let config = &mut self.config;
         let message = config.message_bytes_max;
         config.send_buffer_bytes_max = self.send_buffer.unwrap_or(message.saturating_mul(4));
         if config.send_buffer_bytes_max < message.saturating_mul(2) {
-            return Err(conflict(format!(
+            conflicts.push(format!(
                 "WRS_SEND_BUFFER is {} bytes but must be at least twice WRS_MAX_MESSAGE_SIZE, which is {message}",
                 config.send_buffer_bytes_max
-            )));
+            ));
         }
         config.unsent_bytes_max = self.unsent.unwrap_or(config.unsent_bytes_max.max(config.send_buffer_bytes_max));
         if config.unsent_bytes_max < message.saturating_mul(2) {
-            return Err(conflict(format!(
+            conflicts.push(format!(
                 "WRS_MAX_UNSENT is {} bytes but must be at least twice WRS_MAX_MESSAGE_SIZE, which is {message}",
                 config.unsent_bytes_max
-            )));
+            ));
         }
         let client_memory = config.client_memory();
         if client_memory < message.saturating_mul(MESSAGES_MIN) {
-            return Err(conflict(format!(
+            conflicts.push(format!(
                 "WRS_CLIENT_MEMORY is {client_memory} bytes but must be at least {MESSAGES_MIN} times \
                  WRS_MAX_MESSAGE_SIZE, which is {message}"
-            )));
+            ));
         }
         let id_bits = 8 * u32::try_from(config.id_length).unwrap_or(u32::MAX).min(16);
         if 1u128.checked_shl(id_bits).is_some_and(|ids| ids < u128::from(config.channels_max)) {
@@ -199,29 +219,29 @@ impl Draft {
                 config.id_length, config.channels_max
             ));
         }
-        Ok(())
     }
 }
 
 /// Refuses to start a node that would be open by accident. Client commands open no port, so they skip this check.
-pub(super) fn check_exposure(config: &Config) -> Result<(), Conflict> {
+pub(super) fn check_exposure(config: &Config) -> Vec<String> {
+    let mut conflicts = Vec::new();
     if config.is_open() && !config.is_auth_declined {
         let cause = match config.bind.to_canonical().is_loopback() {
             true => "WRS_TRUSTED_PROXIES names a proxy".to_owned(),
             false => format!("WRS_BIND={} accepts other machines", config.bind),
         };
-        return Err(conflict(format!(
+        conflicts.push(format!(
             "{cause}, and anyone could list and delete channels: set WRS_AUTH_TOKEN, or WRS_AUTH=false to allow that"
-        )));
+        ));
     }
     if !config.has_cluster_port() && !config.seeds.is_empty() {
-        return Err(conflict(format!("WRS_SEEDS is set, but {NEEDS_CLUSTER_SECRET}")));
+        conflicts.push(format!("WRS_SEEDS is set, but {NEEDS_CLUSTER_SECRET}"));
     }
-    Ok(())
+    conflicts
 }
 
 /// Checks the listeners against each other and against the other settings.
-fn check_listeners(config: &Config) -> Result<(), Conflict> {
+fn check_listeners(config: &Config, conflicts: &mut Vec<String>) {
     let mut taken = vec![(SocketAddr::new(config.bind, config.api_port), "WRS_API_PORT")];
     if config.has_cluster_port() {
         taken.push((SocketAddr::new(config.node_bind(), config.node_port), "WRS_NODE_PORT"));
@@ -229,69 +249,59 @@ fn check_listeners(config: &Config) -> Result<(), Conflict> {
     for listener in &config.listeners {
         let address = listener.address();
         if listener.is_tls() && config.tls.is_none() {
-            return Err(conflict(format!(
+            conflicts.push(format!(
                 "WRS_LISTEN: tls=true on {address} uses the API's certificate and requires WRS_SSL=true"
-            )));
+            ));
         }
         if let Some((_, user)) = taken.iter().find(|(other, _)| *other == address && address.port() != 0) {
-            return Err(conflict(format!("WRS_LISTEN: {address} is already used by {user}")));
+            conflicts.push(format!("WRS_LISTEN: {address} is already used by {user}"));
         }
         taken.push((address, "another listener"));
     }
-    Ok(())
 }
 
-fn check_jsonp(config: &Config) -> Result<(), Conflict> {
+fn check_jsonp(config: &Config) -> Result<(), String> {
     if config.gateways.jsonp && !matches!((&config.allowed_origins, &config.cors_origins), (Origins::Any, Origins::Any))
     {
-        return Err(conflict(
+        return Err(
             "WRS_JSONP=true requires WRS_ALLOWED_ORIGINS=* and WRS_CORS_ORIGINS=*, because script tags send no \
-             Origin that could be checked",
-        ));
+             Origin that could be checked"
+                .into(),
+        );
     }
     Ok(())
 }
 
-fn check_cluster(config: &Config, warnings: &mut Vec<String>) -> Result<(), Conflict> {
+fn check_cluster(config: &Config, warnings: &mut Vec<String>, conflicts: &mut Vec<String>) {
     let (heartbeat, min, max) = (config.heartbeat, config.election_timeout_min, config.election_timeout_max);
     if min > max {
-        return Err(conflict(format!(
+        conflicts.push(format!(
             "WRS_NODE_MIN_ELECTION_TIMEOUT is {} ms but must not exceed WRS_NODE_MAX_ELECTION_TIMEOUT, which is {} ms",
             min.as_millis(),
             max.as_millis()
-        )));
+        ));
     }
     if heartbeat >= min {
-        return Err(conflict(format!(
+        conflicts.push(format!(
             "WRS_NODE_HEARTBEAT is {} ms but must be less than WRS_NODE_MIN_ELECTION_TIMEOUT, which is {} ms",
             heartbeat.as_millis(),
             min.as_millis()
-        )));
+        ));
     }
     if config.cluster_secret.is_none() && config.cluster_secret_old.is_some() {
-        return Err(conflict("WRS_CLUSTER_SECRET_OLD requires WRS_CLUSTER_SECRET to be set to the new secret"));
+        conflicts.push("WRS_CLUSTER_SECRET_OLD requires WRS_CLUSTER_SECRET to be set to the new secret".into());
     }
     match (config.seeds.as_slice(), config.cluster_size) {
-        ([seed], None) if seed.port.is_none() && seed.host.parse::<std::net::IpAddr>().is_err() => Err(conflict(
-            "WRS_SEEDS is one name without a port: add a port, or set WRS_CLUSTER_SIZE if it resolves to all nodes",
-        )),
-        ([], Some(_)) => {
-            warnings.push("WRS_CLUSTER_SIZE is ignored without WRS_SEEDS".to_owned());
-            Ok(())
-        }
+        ([seed], None) if seed.port.is_none() && seed.host.parse::<std::net::IpAddr>().is_err() => conflicts.push(
+            "WRS_SEEDS is one name without a port: add a port, or set WRS_CLUSTER_SIZE if it resolves to all nodes"
+                .into(),
+        ),
+        ([], Some(_)) => warnings.push("WRS_CLUSTER_SIZE is ignored without WRS_SEEDS".to_owned()),
         (seeds @ [_, _, ..], Some(size)) if seeds.len() != usize::from(size) => {
-            Err(conflict(format!("WRS_CLUSTER_SIZE is {size} but WRS_SEEDS lists {} nodes", seeds.len())))
+            conflicts.push(format!("WRS_CLUSTER_SIZE is {size} but WRS_SEEDS lists {} nodes", seeds.len()));
         }
-        _ => Ok(()),
+        _ => {}
     }
-}
-
-/// Values that are legal alone but not together, or a value that another one needs and that is missing: one line that says which.
-#[derive(Debug)]
-pub(super) struct Conflict(pub(super) String);
-
-fn conflict(why: impl Into<String>) -> Conflict {
-    Conflict(why.into())
 }
 
 /// A character of an HTTP token (RFC 9110 section 5.6.2), which a subprotocol is.

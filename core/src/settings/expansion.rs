@@ -36,17 +36,20 @@ impl<'a> Expansion<'a> {
         self.used
     }
 
-    /// Expands all strings in a value. An error has the offset of its string. The TOML parser limits the depth.
-    pub(super) fn expand(&mut self, value: &mut Spanned<DeValue<'_>>) -> Result<(), (usize, String)> {
+    /// Expands all strings in a value, and returns the errors, each with the offset of its string. The TOML parser limits the depth.
+    pub(super) fn expand(&mut self, value: &mut Spanned<DeValue<'_>>) -> Vec<(usize, String)> {
         let offset = value.span().start;
         match value.get_mut() {
-            DeValue::String(text) if text.contains("${") => {
-                *text = self.expand_text(text).map_err(|why| (offset, why))?.into();
-                Ok(())
-            }
-            DeValue::Array(items) => items.iter_mut().try_for_each(|item| self.expand(item)),
-            DeValue::Table(table) => table.iter_mut().try_for_each(|(_, field)| self.expand(field)),
-            _ => Ok(()),
+            DeValue::String(text) if text.contains("${") => match self.expand_text(text) {
+                Ok(expanded) => {
+                    *text = expanded.into();
+                    Vec::new()
+                }
+                Err(why) => vec![(offset, why)],
+            },
+            DeValue::Array(items) => items.iter_mut().flat_map(|item| self.expand(item)).collect(),
+            DeValue::Table(table) => table.iter_mut().flat_map(|(_, field)| self.expand(field)).collect(),
+            _ => Vec::new(),
         }
     }
 

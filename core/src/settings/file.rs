@@ -41,13 +41,15 @@ pub(super) struct Entry {
     pub(super) lines: Option<Arc<KeyLines>>,
 }
 
-/// Parses the content of the file at `path`. Returns its settings in order, without empty lists.
+/// Parses the content of the file at `path`. Returns its valid settings in order, without empty lists, and passes each error to
+/// `report`, with the setting that it concerns. Fails if the file is not TOML.
 pub(super) fn parse(
     path: &Path,
     content: &str,
     scope: Scope,
     expansion: &mut Expansion<'_>,
     warnings: &mut Vec<String>,
+    report: &mut dyn FnMut(Option<&'static Variable>, String),
 ) -> Result<Vec<Entry>, String> {
     let (file, index) = (path.display().to_string(), LineIndex::new(content));
     let mut root = DeTable::parse(content).map_err(|error| {
@@ -61,37 +63,51 @@ pub(super) fn parse(
     for (key, value) in keys {
         let (line, key) = (index.line(key.span().start), &**key.get_ref());
         let Some(row) = table::rows().find(|row| row.has_key(key)) else {
-            return Err(format!("{file}:{line}: {}", unknown_key(key, value.get_ref())));
+            let meant = meant_key(key, value.get_ref()).and_then(|meant| table::rows().find(|row| row.has_key(&meant)));
+            report(meant, format!("{file}:{line}: {}", unknown_key(key, value.get_ref())));
+            continue;
         };
         if row.name == table::CONFIG {
-            return Err(format!("{file}:{line}: a configuration file cannot include another one"));
+            report(None, format!("{file}:{line}: a configuration file cannot include another one"));
+            continue;
         }
         if scope == Scope::TestServer && row.name != table::NAMESPACES && !table::is_size_limit(row) {
             continue;
         }
         let setting = |row: &Variable| row.file_of.unwrap_or(row.name);
         if let Some(first) = entries.iter().find(|entry| setting(entry.row) == setting(row)) {
-            return Err(format!("{file}:{line}: {key} repeats the setting in line {}; remove one of them", first.line));
+            report(
+                None,
+                format!("{file}:{line}: {key} repeats the setting in line {}; remove one of them", first.line),
+            );
+            continue;
         }
         let (written, written_lines) = text_of(row, value, &file, &index).unwrap_or_default();
-        if let Err((offset, why)) = expansion.expand(value) {
-            let error = format!("{file}:{}: {key}: {why}", index.line(offset));
+        let unexpanded = expansion.expand(value);
+        for (offset, why) in &unexpanded {
+            let error = format!("{file}:{}: {key}: {why}", index.line(*offset));
             // The variable may be set only in production.
             if scope == Scope::TestServer && table::is_size_limit(row) {
                 warnings.push(format!("{error}. The test server uses the default limit."));
-                continue;
+            } else {
+                report(Some(row), error);
             }
-            return Err(error);
         }
-        let (mut text, lines) =
-            text_of(row, value, &file, &index).map_err(|(line, why)| format!("{file}:{line}: {key}: {why}"))?;
+        if !unexpanded.is_empty() {
+            continue;
+        }
+        let mut refuse = |line, why| report(Some(row), format!("{file}:{line}: {key}: {why}"));
+        let Ok((mut text, lines)) = text_of(row, value, &file, &index).map_err(|(line, why)| refuse(line, why)) else {
+            continue;
+        };
         if text.is_empty() {
             continue;
         }
         let written = (written != text).then_some(written);
         let lines = lines.zip(written_lines).map(|(lines, written)| Arc::new(lines.expanded_from(written)));
         if row.is_path(text::value(&text)) {
-            text = beside(path, text::value(&text)).map_err(|why| format!("{file}:{line}: {key}: {why}"))?;
+            let Ok(resolved) = beside(path, text::value(&text)).map_err(|why| refuse(line, why)) else { continue };
+            text = resolved;
         }
         entries.push(Entry { row, text, written, line, lines });
     }
@@ -146,19 +162,26 @@ fn text_of(
 /// The error for an unknown key, with its likely meaning.
 fn unknown_key(key: &str, value: &DeValue<'_>) -> String {
     let shown = shorten(key);
-    let field = value.as_table().and_then(|table| table.keys().next()).map(|field| &**field.get_ref());
-    let advice =
-        match (field, field.and_then(|field| likely_key(&format!("{key}-{field}"))).or_else(|| likely_key(key))) {
-            (Some(_), Some(meant)) if !matches!(&*meant, "namespaces" | "schedules") => {
-                format!("write {meant:?} without a table")
-            }
-            (_, Some(meant)) => format!("did you mean {meant:?}?"),
-            (Some(_), None) => {
-                format!("only namespaces and schedules are tables, as in [namespaces.{}]", shown.escape_debug())
-            }
-            (None, None) => "the command \"settings\" lists the keys".to_owned(),
-        };
+    let advice = match (first_field(value), meant_key(key, value)) {
+        (Some(_), Some(meant)) if !matches!(&*meant, "namespaces" | "schedules") => {
+            format!("write {meant:?} without a table")
+        }
+        (_, Some(meant)) => format!("did you mean {meant:?}?"),
+        (Some(_), None) => {
+            format!("only namespaces and schedules are tables, as in [namespaces.{}]", shown.escape_debug())
+        }
+        (None, None) => "the command \"settings\" lists the keys".to_owned(),
+    };
     format!("unknown key {shown:?}; {advice}")
+}
+
+fn first_field<'v>(value: &'v DeValue<'_>) -> Option<&'v str> {
+    value.as_table()?.keys().next().map(|field| &**field.get_ref())
+}
+
+/// Like [`likely_key`], but a table such as `[auth]` with the field `token` stands for `auth-token`.
+fn meant_key(key: &str, value: &DeValue<'_>) -> Option<String> {
+    first_field(value).and_then(|field| likely_key(&format!("{key}-{field}"))).or_else(|| likely_key(key))
 }
 
 /// The key that an unknown one probably stands for.

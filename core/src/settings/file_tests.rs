@@ -5,7 +5,8 @@ use std::path::Path;
 use proptest::prelude::*;
 
 use super::variable::Variable;
-use super::{Command, Config, HostFacts, Invocation, Subcommand, describe, load, table};
+use super::{Command, Config, HostFacts, Invocation, Subcommand, describe, load, load_with_errors, table};
+use crate::base::error_list::ErrorList;
 
 const SECRET: &str = "s3cr3t-0123456789abcdef0123456789";
 const GUARDED: &str = "auth = true\nauth-resources = 'manage'\nauth-token = 's3cr3t'\n";
@@ -19,10 +20,11 @@ fn start(args: &str, env: Pairs<'_>, files: &[(&str, &[u8])]) -> Result<Invocati
         file.map(|(_, content)| content.to_vec()).ok_or("not found".to_owned())
     };
     let env = env.iter().map(|(name, value)| (name.into(), value.into()));
-    let mut started =
-        load(args.split(' ').map(Into::into), env, &HostFacts::default(), &read).map_err(|error| error.to_string())?;
-    crate::users::prepare(&mut started.config, read).map_err(|why| started.sources.explain(&why))?;
-    Ok(started)
+    let started = load_with_errors(args.split(' ').map(Into::into), env, &HostFacts::default(), &read);
+    let (mut started, mut errors) = (started.map_err(|error| error.to_string())?, ErrorList::default());
+    started.sources.take_errors().iter().for_each(|error| errors.add(error.to_string()));
+    errors.check(crate::users::prepare(&mut started.config, read).map_err(|why| started.sources.explain(&why)));
+    errors.finish(started)
 }
 
 fn with_file(toml: &str) -> Result<Config, String> {
@@ -33,6 +35,99 @@ fn with_file(toml: &str) -> Result<Config, String> {
 fn assert_refused<T>(result: Result<T, String>, expected: &str) {
     let why = result.err().unwrap_or_else(|| panic!("accepted, but expected {expected}"));
     assert!(why.contains(expected) && !why.contains("s3cr3t") && !why.contains('\n'), "{why}\nexpected: {expected}");
+}
+
+#[test]
+fn all_errors_are_listed_with_their_lines() {
+    let toml = r#"
+        data-dri = "data"                                               # 1
+        port = "eighty"                                                 # 1
+        domain = "${UNSET}"                                             # 1
+        cluster-secret-file = "absent"                                  # 1
+        listen = ["json://127.0.0.1", "ftp://127.0.0.1:1"]              # 2
+        send-buffer = "1MiB"                                            # 1
+        jwt-keys = "absent.json"                                        # 1
+        [namespaces.room]
+        pattern = "pub-sub"
+        history = { sise = 1, tll = "1h" }                              # 2
+        presence = "maybe"                                              # 1
+        maxMessageRate = 0                                              # 1
+        rate = "1/s"                                                    # 1
+        allow = [
+            { channels = ["user:*", "room:a*"], may = "read" },         # 3
+            { channels = "room:*" },                                    # 1
+        ]
+        [namespaces.user]
+        pattern = "pub-sub"
+        shared = true                                                   # 1
+        authorize = { url = "nowhere", cache = "1y" }                   # 2
+        [schedules.nightly]
+        queue = "user:reports"                                          # 1
+        cron = "at three"                                               # 1
+        timezone = "Berlin"                                             # 1
+        [schedules.weekly]                                              # 2
+    "#;
+    let toml = format!("{GUARDED}{toml}");
+    let errors = with_file(&toml).unwrap_err();
+    for (number, line) in (1..).zip(toml.lines()) {
+        let found = errors.lines().filter(|error| error.starts_with(&format!("etc/wrs.toml:{number}: "))).count();
+        assert_eq!(
+            found,
+            line.split_once("# ").map_or(0, |(_, count)| count.parse::<usize>().unwrap()),
+            "{line}\n{errors}"
+        );
+    }
+    assert!(errors.lines().all(|error| error.starts_with("etc/wrs.toml:")), "{errors}");
+}
+
+#[test]
+fn an_error_that_follows_from_another_is_left_out() {
+    let valid = r#"
+        bind = "::"
+        auth = true
+        auth-resources = "manage"
+        auth-token = "s3cr3t"
+        ssl-cert-path = "cert.pem"
+        ssl-key-path = "key.pem"
+        listen = "json://127.0.0.1:9000?tls=true"
+        max-message-size = "1KiB"
+        send-buffer = "4KiB"
+        seeds = ["a:1", "b:1"]
+        cluster-secret = "s3cr3t-0123456789abcdef0123456789"
+        data-dir = "data"
+        engine = "redis://127.0.0.1"
+        jwt-user = "oid"
+        [namespaces.room]
+        pattern = "pub-sub"
+        shared = true
+        wildcards = true
+        allow = { channels = "room:{oid}", may = "receive" }
+        [namespaces.jobs]
+        pattern = "work-queue"
+        [schedules.nightly]
+        queue = "jobs:reports"
+        cron = "0 3 * * *"
+    "#;
+    with_file(valid).unwrap();
+    for (right, wrong, expected) in [
+        ("auth-token =", "auth-tokn =", "unknown key"),
+        ("auth-token =", "auth-token-file =", "not found"),
+        ("auth-token =", "# ", "auth=true requires auth-token"),
+        ("ssl-key-path =", "ssl-key-pat =", "unknown key"),
+        ("ssl-key-path =", "# ", "must be set together"),
+        ("\"1KiB\"", "\"small\"", "max-message-size"),
+        ("\"s3cr3t-0123456789abcdef0123456789\"", "\"${UNSET}\"", "UNSET"),
+        ("data-dir =", "data-dri =", "unknown key"),
+        ("redis://", "ftp://", "engine"),
+        ("pattern = \"pub-sub\"", "patern = \"pub-sub\"", "unknown field"),
+        ("\"pub-sub\"", "\"pub-sup\"", "pattern"),
+        ("channels =", "chanels =", "unknown field"),
+        ("\"work-queue\"", "\"work-queues\"", "pattern"),
+        ("\"work-queue\"", "\"${UNSET}\"", "UNSET"),
+        ("cron =", "crom =", "unknown field"),
+    ] {
+        assert_refused(with_file(&valid.replace(right, wrong)), expected);
+    }
 }
 
 #[test]
@@ -125,7 +220,10 @@ fn an_error_has_its_line_and_cause() {
         assert_refused(with_file(&format!("# wrs\r\n\r\n{toml}")), &format!("etc/wrs.toml:3: {expected}"));
     }
     assert_refused(with_file("port = 1\napi-port = 2"), ":2: api-port repeats the setting in line 1");
-    assert_refused(with_file("bridge = 's3cr3t'\nbridge-file = 'x'"), ":2: bridge-file repeats the setting in line 1");
+    assert_refused(
+        with_file("auth-token = 's3cr3t'\nauth-token-file = 'x'"),
+        ":2: auth-token-file repeats the setting in line 1",
+    );
     assert_refused(with_file("ping-interval = 10s"), "need quotes");
     assert_refused(with_file("bind = “::”"), "typographic quotes");
     assert_refused(start("--config a", &[], &[("a", b"#\n# caf\xe9")]), "a: line 2 is not UTF-8");
@@ -479,7 +577,7 @@ proptest! {
         let keys: Vec<_> = table::rows().map(Variable::key).collect();
         let toml: String = lines.iter().map(|(key, value)| format!("{} = {value}\n", key.get(&keys))).collect();
         if let Err(why) = with_file(&toml) {
-            prop_assert!(!why.contains('\n'), "{}", why);
+            prop_assert!(why.split('\n').all(|error| error.starts_with("etc/wrs.toml")), "{}", why);
         }
     }
 }

@@ -9,6 +9,7 @@ use super::expansion::first_reference;
 use super::toml_json::KeyLines;
 use super::value::{self, Read};
 use crate::base::duration;
+use crate::base::error_list::ErrorList;
 use crate::base::text::shorten;
 
 /// The shortest HS256 secret in bytes (RFC 7518 section 3.2).
@@ -66,6 +67,8 @@ impl JwtSettings {
 /// `WRS_NAMESPACES`. If it is a path, `json` is filled in when the host reads the file.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct NamespaceSource {
+    /// Whether the setting has an error that was reported, so that its namespaces are unknown.
+    pub(crate) is_invalid: bool,
     pub(crate) path: Option<PathBuf>,
     pub(crate) json: Option<String>,
     /// Present if `json` was converted from tables of the configuration file.
@@ -73,13 +76,13 @@ pub(crate) struct NamespaceSource {
 }
 
 impl NamespaceSource {
-    /// Adds the variable, or the file and line, to an error in the namespaces.
+    /// Adds the variable, or the file and line, to each error in the namespaces.
     pub(crate) fn locate(&self, why: &str) -> String {
-        match (&self.lines, &self.path) {
+        ErrorList::map(why, |why| match (&self.lines, &self.path) {
             (Some(lines), _) => lines.locate("namespaces", why),
             (None, Some(path)) => format!("WRS_NAMESPACES={path:?}: {why}"),
             (None, None) => format!("WRS_NAMESPACES: {why}"),
-        }
+        })
     }
 
     /// A warning if the namespaces were written in JSON and refer to a variable. In tables, such a text was escaped on purpose.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::AddressBlock;
 use super::value::{self, Read};
 use crate::base::cursor::{Since, TIME, parse_rfc_3339};
+use crate::base::error_list::ErrorList;
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelRef;
 use crate::base::text::{is_same_name, shorten};
@@ -226,7 +227,7 @@ pub(super) fn parse_list(text: &str, id_length: usize) -> Read<Vec<Listener>> {
     }
     let parse =
         |(url, number): (&String, usize)| Listener::parse(url, id_length).map_err(|why| format!("URL {number}: {why}"));
-    urls.iter().zip(1..).map(parse).collect()
+    ErrorList::collect(urls.iter().zip(1..).map(parse))
 }
 
 /// Splits at whitespace, and at commas that a scheme follows. Other commas separate the values of a parameter.

@@ -8,7 +8,6 @@ use std::ffi::{OsStr, OsString};
 use std::sync::Arc;
 
 use super::commands::Subcommand;
-use super::draft::{Conflict, check_exposure};
 use super::error::ConfigError;
 use super::expansion::Environment;
 use super::file::{SYNONYMS, Scope};
@@ -59,6 +58,12 @@ pub(crate) struct Invocation {
     pub(crate) warnings: Vec<String>,
 }
 
+impl Invocation {
+    fn valid(mut self) -> Result<Self, ConfigError> {
+        self.sources.take_errors().into_iter().next().map_or(Ok(self), Err)
+    }
+}
+
 /// Like [`load`], for a host that reads no files.
 pub(crate) fn parse(
     args: impl IntoIterator<Item = OsString>,
@@ -69,7 +74,18 @@ pub(crate) fn parse(
 }
 
 /// Parses the arguments, without the program's name, the environment, and the configuration and secret files that they name.
+/// It fails with the first error.
 pub(crate) fn load(
+    args: impl IntoIterator<Item = OsString>,
+    env: impl IntoIterator<Item = (OsString, OsString)>,
+    host: &HostFacts,
+    read: ReadFile<'_>,
+) -> Result<Invocation, ConfigError> {
+    load_with_errors(args, env, host, read)?.valid()
+}
+
+/// Like [`load`], but it continues after an error in a setting, which [`Sources::take_errors`] returns.
+pub(crate) fn load_with_errors(
     args: impl IntoIterator<Item = OsString>,
     env: impl IntoIterator<Item = (OsString, OsString)>,
     host: &HostFacts,
@@ -89,13 +105,13 @@ pub(crate) fn load(
     }
     let environment: Environment = env.into_iter().collect();
     let variables = read_env(&environment, &mut warnings)?;
-    let sources = Sources::read(flags, variables, Arc::new(environment), *host, Scope::All, read, &mut warnings)?;
+    let mut sources = Sources::read(flags, variables, Arc::new(environment), *host, Scope::All, read, &mut warnings)?;
     for warning in sources.expanded().filter(|name| our_name(name.as_ref()).is_some()).map(unknown_variable) {
         warnings.retain(|other| *other != warning);
     }
-    let config = sources.config(&mut warnings)?;
+    let config = sources.config(&mut warnings);
     if matches!(command, Command::Serve | Command::Client(Subcommand::Check, _)) {
-        check_exposure(&config).map_err(|Conflict(why)| ConfigError::Conflict(sources.explain(&why)))?;
+        sources.check_exposure(&config);
     }
     Ok(Invocation { command, config, sources, warnings })
 }
@@ -112,9 +128,9 @@ pub(crate) fn load_test_server(
     let command = read_args(flags, &mut texts)?;
     let mut warnings = Vec::new();
     let environment = Arc::new(env.into_iter().collect());
-    let sources = Sources::read(texts, Texts::new(), environment, *host, Scope::TestServer, read, &mut warnings)?;
-    let config = sources.config(&mut warnings)?;
-    Ok(Invocation { command, config, sources, warnings })
+    let mut sources = Sources::read(texts, Texts::new(), environment, *host, Scope::TestServer, read, &mut warnings)?;
+    let config = sources.config(&mut warnings);
+    Invocation { command, config, sources, warnings }.valid()
 }
 
 impl ConfigError {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::toml_json::KeyLines;
+use crate::base::error_list::ErrorList;
 
 #[derive(Clone, Default, Debug)]
 pub(crate) struct ScheduleSource {
@@ -12,8 +13,10 @@ pub(crate) struct ScheduleSource {
 }
 
 impl ScheduleSource {
-    /// Adds the variable, or the file and line, to an error in the schedules.
+    /// Adds the variable, or the file and line, to each error in the schedules.
     pub(crate) fn locate(&self, why: &str) -> String {
-        self.lines.as_ref().map_or_else(|| format!("WRS_SCHEDULES: {why}"), |lines| lines.locate("schedules", why))
+        ErrorList::map(why, |why| {
+            self.lines.as_ref().map_or_else(|| format!("WRS_SCHEDULES: {why}"), |lines| lines.locate("schedules", why))
+        })
     }
 }

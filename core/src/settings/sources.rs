@@ -8,10 +8,11 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::draft::{Conflict, Draft};
+use super::draft::{Draft, check_exposure};
 use super::error::ConfigError;
 use super::expansion::{Environment, Expansion};
 use super::file::Scope;
+use super::invalid::InvalidSettings;
 use super::redaction::{Expanded, redact};
 use super::secret_file::{CONFIG_BYTES_MAX, ReadFile, read_secret, read_text};
 use super::table;
@@ -59,6 +60,9 @@ pub(crate) struct Sources {
     /// The variables that the file refers to.
     expanded: BTreeSet<String>,
     given: BoxedMap<&'static str, Given>,
+    /// What is wrong with the settings so far.
+    errors: Vec<ConfigError>,
+    invalid: InvalidSettings,
 }
 
 /// Shows no values, because some are secrets.
@@ -69,7 +73,8 @@ impl fmt::Debug for Sources {
 }
 
 impl Sources {
-    /// Reads the configuration file and the secret files, and merges them with the flags and variables.
+    /// Reads the configuration file and the secret files, and merges them with the flags and variables. It fails only if the
+    /// configuration file is unreadable or not TOML. [`Sources::take_errors`] returns the other errors.
     pub(super) fn read(
         flags: Texts,
         variables: Texts,
@@ -89,19 +94,17 @@ impl Sources {
         }
         sources.add(&variables, Source::Variable, warnings);
         sources.add(&flags, Source::Flag, warnings);
-        if let Some(why) = sources.given.values().find_map(|given| sources.literal_path_error(given, read)) {
-            return Err(ConfigError::Conflict(why));
-        }
-        sources.read_secrets(read).map_err(ConfigError::Conflict)?;
+        sources.read_secrets(read);
         warnings
             .extend(sources.given.values().filter_map(|given| given.lines.as_deref()).flat_map(KeyLines::misplaced));
         Ok(Sources { flags, variables, ..sources })
     }
 
-    /// Reads the files again, with the same flags and variables.
+    /// Reads the files again, with the same flags and variables. [`Sources::take_errors`] returns the errors in their settings.
     pub(crate) fn reread(&self, read: ReadFile<'_>, warnings: &mut Vec<String>) -> Result<(Self, Config), ConfigError> {
         let (flags, variables) = (self.flags.clone(), self.variables.clone());
-        let sources = Sources::read(flags, variables, self.environment.clone(), self.host, self.scope, read, warnings)?;
+        let mut sources =
+            Sources::read(flags, variables, self.environment.clone(), self.host, self.scope, read, warnings)?;
         // A file is empty while an editor or a template writes it, and after that has failed.
         if sources.is_file_empty && !sources.given.contains_key(table::NAMESPACES) {
             return Err(ConfigError::Conflict(format!(
@@ -109,8 +112,24 @@ impl Sources {
                 sources.file_name()
             )));
         }
-        let config = sources.config(warnings)?;
+        let config = sources.config(warnings);
         Ok((sources, config))
+    }
+
+    pub(crate) fn take_errors(&mut self) -> Vec<ConfigError> {
+        std::mem::take(&mut self.errors)
+    }
+
+    fn refuse(&mut self, row: &Variable, error: ConfigError) {
+        self.invalid.add(row.name);
+        self.errors.push(error);
+    }
+
+    /// Adds the errors of a node that would be open by accident.
+    pub(super) fn check_exposure(&mut self, config: &Config) {
+        for why in check_exposure(config).iter().filter(|why| !self.invalid.cause(why)) {
+            self.errors.push(ConfigError::Conflict(self.explain_one(why)));
+        }
     }
 
     /// The variables that the configuration file refers to.
@@ -122,8 +141,11 @@ impl Sources {
         let Some(path) = &self.file else { return Ok(()) };
         let content = read_text(path, CONFIG_BYTES_MAX, read).map_err(|why| format!("{}: {why}", self.file_name()))?;
         let mut expansion = Expansion::new(&self.environment);
-        let entries = file::parse(path, &content, self.scope, &mut expansion, warnings)?;
-        self.is_file_empty = entries.is_empty();
+        let entries = file::parse(path, &content, self.scope, &mut expansion, warnings, &mut |row, why| {
+            row.into_iter().for_each(|row| self.invalid.add(row.name));
+            self.errors.push(ConfigError::Conflict(why));
+        })?;
+        self.is_file_empty = entries.is_empty() && self.errors.is_empty();
         self.expanded = expansion.into_used();
         for file::Entry { row, text, written, line, lines } in entries {
             let given = Given { row, text, written, source: Source::File { line }, secret_file: None, lines };
@@ -159,35 +181,52 @@ impl Sources {
         ))
     }
 
-    fn read_secrets(&mut self, read: ReadFile<'_>) -> Result<(), String> {
+    /// Replaces the path of each secret's file with its content, and removes the secrets that cannot be read.
+    fn read_secrets(&mut self, read: ReadFile<'_>) {
         for row in table::rows() {
-            let Some(given) = self.given.get(row.name).filter(|given| given.row.file_of.is_some()) else { continue };
-            let path = text::value(&given.text).to_owned();
-            // The path is not shown if it is unreadable, because it may be the secret itself in the wrong setting.
-            let text = read_secret(row, Path::new(&path), read).map_err(|why| match read(Path::new(&path), 0) {
-                Ok(_) => format!("{}: {path}: {why}", self.label(given)),
-                Err(_) => format!("{}: {why}", self.label(given)),
-            })?;
-            self.given.insert(row.name, Given { text, written: None, secret_file: Some(path), ..given.clone() });
+            let Some(given) = self.given.remove(row.name) else { continue };
+            match self.with_secret(row, given, read) {
+                Ok(given) => _ = self.given.insert(row.name, given),
+                Err(why) => self.refuse(row, ConfigError::Conflict(why)),
+            }
         }
-        Ok(())
     }
 
-    /// Checks every value, and fills in the defaults.
-    pub(super) fn config(&self, warnings: &mut Vec<String>) -> Result<Config, ConfigError> {
+    fn with_secret(&self, row: &'static Variable, given: Given, read: ReadFile<'_>) -> Result<Given, String> {
+        if given.row.file_of.is_none() {
+            return self.literal_path_error(&given, read).map_or(Ok(given), Err);
+        }
+        let path = text::value(&given.text).to_owned();
+        // The path is not shown if it is unreadable, because it may be the secret itself in the wrong setting.
+        let text = read_secret(row, Path::new(&path), read).map_err(|why| match read(Path::new(&path), 0) {
+            Ok(_) => format!("{}: {path}: {why}", self.label(&given)),
+            Err(_) => format!("{}: {why}", self.label(&given)),
+        })?;
+        Ok(Given { text, written: None, secret_file: Some(path), ..given })
+    }
+
+    /// Checks every value, and fills in the defaults. An invalid value adds an error, and leaves its default.
+    pub(super) fn config(&mut self, warnings: &mut Vec<String>) -> Config {
         let mut draft = Draft::new();
         for row in table::rows() {
             let Some(given) = self.given.get(row.name) else { continue };
             let text = if row.verbatim { &given.text } else { text::value(&given.text) };
-            (row.set)(&mut draft, text).map_err(|allowed| self.value_error(row, given, text, allowed))?;
+            let Err(allowed) = (row.set)(&mut draft, text) else { continue };
+            let errors: Vec<_> =
+                allowed.split('\n').map(|allowed| self.value_error(row, given, text, allowed.to_owned())).collect();
+            errors.into_iter().for_each(|error| self.refuse(row, error));
         }
+        draft.config.namespaces.is_invalid = self.invalid.contains(table::NAMESPACES);
         draft.config.namespaces.lines = self.given.get(table::NAMESPACES).and_then(|given| given.lines.clone());
         draft.config.schedules.lines = self.given.get(table::SCHEDULES).and_then(|given| given.lines.clone());
         draft.config.is_test_server = self.scope == Scope::TestServer;
         let mut more = Vec::new();
-        let config = draft.finish(&self.host, &mut more);
-        warnings.extend(more.iter().map(|warning| self.explain(warning)));
-        config.map_err(|Conflict(why)| ConfigError::Conflict(self.explain(&why)))
+        let (config, conflicts) = draft.finish(&self.host, &mut self.invalid, &mut more);
+        warnings.extend(more.iter().map(|warning| self.explain_one(warning)));
+        for why in conflicts {
+            self.errors.push(ConfigError::Conflict(self.explain_one(&why)));
+        }
+        config
     }
 
     fn value_error(&self, row: &Variable, given: &Given, text: &str, mut allowed: String) -> ConfigError {
@@ -206,10 +245,16 @@ impl Sources {
         })
     }
 
+    /// Applies [`Sources::explain_one`] to each line, and leaves out those that follow from an invalid setting.
+    pub(crate) fn explain(&self, messages: &str) -> String {
+        let own = messages.lines().filter(|message| !self.invalid.cause(message));
+        own.map(|message| self.explain_one(message)).collect::<Vec<_>>().join("\n")
+    }
+
     /// Replaces each variable in a message with the flag or key by which the user has set it. A setting that is not set is named as a
     /// key if there is a file, and as a flag if the message is about another flag. The message gets the line of its first setting
     /// that is in the file, and quotes values as the file has them.
-    pub(crate) fn explain(&self, message: &str) -> String {
+    fn explain_one(&self, message: &str) -> String {
         let is_name = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_';
         let is_flag = |name: &str| self.given.get(name).is_some_and(|given| given.source == Source::Flag);
         let usual_source = match self.file {

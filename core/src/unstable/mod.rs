@@ -18,6 +18,7 @@ export! {
     control_plane = control_plane { Founders, VERSION }
     cursor = base::cursor { Cursor, Since }
     duration = base::duration { DurationError, millis, wait_millis, within }
+    error_list = base::error_list { ErrorList }
     errors = base::error_code { ERROR_CODES }
     id = base::id { ChannelId, ClientId, NodeId, NodeSession }
     members = model::members { Member, Members, NodeChange }
@@ -133,8 +134,8 @@ pub mod peer_message;
 
 pub mod settings {
     pub use crate::config::file::{
-        Reloaded, config_file, describe, explain, is_test_server, load_test_server, namespace_warnings,
-        namespaces_json, preview_schedules, reload, size_limits_toml,
+        Reloaded, config_file, describe, explain, is_test_server, load_test_server, load_with_errors,
+        namespace_warnings, namespaces_json, preview_schedules, reload, size_limits_toml,
     };
     pub use crate::settings::help::settings_help;
     pub use crate::settings::listing::aliases;

@@ -9,6 +9,7 @@ use super::json::Node;
 use super::rules::NOTHING;
 use crate::auth::identity::{Identity, Rights};
 use crate::auth::tokens::Permissions;
+use crate::base::error_list::ErrorList;
 use crate::base::time::rfc_3339;
 use crate::base::{duration, text};
 use crate::model::name::ChannelName;
@@ -49,26 +50,28 @@ pub(super) struct EndpointSummary<'a> {
 
 impl Endpoint {
     pub(super) fn parse(node: &Node) -> Result<Self, String> {
-        let [url, cache, timeout] =
-            node.fields(["url", "cache", "timeout"])?.map(|field| field.and_then(Node::non_null));
-        let url = url.ok_or_else(|| node.error("the field \"url\" is missing"))?;
+        let mut errors = ErrorList::default();
+        let [url, cache, timeout] = node
+            .known_fields(["url", "cache", "timeout"], |_| None, &mut errors)
+            .map(|field| field.and_then(Node::non_null));
+        // An unknown field may be the missing one.
+        if url.is_none() && errors.is_empty() {
+            errors.add(node.error("the field \"url\" is missing"));
+        }
         let read = |node: Option<Node>, default, parse: fn(&str) -> _, range, allowed| {
             let Some(node) = node else { return Ok(default) };
             let millis = duration::within(parse(&node.text()), &range);
             millis.map(Duration::from_millis).map_err(|error| node.expected(&error.expected(allowed)))
         };
         let (cache_ms, timeout_ms) = (0..=CACHE_MAX.as_millis() as u64, 1..=TIMEOUT_MAX.as_millis() as u64);
-        Ok(Endpoint {
-            url: Url::parse(&url.text()).map_err(|why| url.error(why))?,
-            cache: read(cache, CACHE_DEFAULT, duration::millis, cache_ms, "a duration from 0 to \"1h\"")?,
-            timeout: read(
-                timeout,
-                TIMEOUT_DEFAULT,
-                duration::timeout_millis,
-                timeout_ms,
-                "a duration from \"1ms\" to \"5s\"",
-            )?,
-        })
+        let url = url.and_then(|url| errors.check(Url::parse(&url.text()).map_err(|why| url.error(why))));
+        let cache = errors.check(read(cache, CACHE_DEFAULT, duration::millis, cache_ms, "a duration from 0 to \"1h\""));
+        let timeout =
+            read(timeout, TIMEOUT_DEFAULT, duration::timeout_millis, timeout_ms, "a duration from \"1ms\" to \"5s\"");
+        match (url, cache, errors.check(timeout)) {
+            (Some(url), Some(cache), Some(timeout)) => errors.finish(Endpoint { url, cache, timeout }),
+            _ => Err(errors.into_text()),
+        }
     }
 
     /// For how long a response is reused.

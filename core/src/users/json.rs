@@ -6,6 +6,7 @@ use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use crate::base::error_list::ErrorList;
 use crate::base::spelling::nearest;
 use crate::base::text::{is_same_name, shorten};
 
@@ -125,30 +126,44 @@ impl<'j> Node<'j> {
     /// The fields of an object that may only have these names. Case, `-` and `_` are ignored, as in request bodies.
     pub(super) fn fields<const N: usize>(&self, names: [&str; N]) -> Result<[Option<Node<'j>>; N], String> {
         let mut fields = [const { None }; N];
-        self.fill(&names, &mut fields)?;
+        self.entries()?.into_iter().try_for_each(|(name, node)| self.fill(&names, &mut fields, &name, node))?;
         Ok(fields)
     }
 
-    /// Checks the names of an object's fields like [`Node::fields`].
-    pub(super) fn check_fields(&self, names: &[&str]) -> Result<(), String> {
-        self.fill(names, &mut names.iter().map(|_| None).collect::<Vec<_>>())
+    /// Like [`Node::fields`], but it adds an error for each other field, and continues. `misplaced` may explain such a field.
+    pub(super) fn known_fields<const N: usize>(
+        &self,
+        names: [&str; N],
+        misplaced: fn(&str) -> Option<String>,
+        errors: &mut ErrorList,
+    ) -> [Option<Node<'j>>; N] {
+        let mut fields = [const { None }; N];
+        for (name, node) in errors.check(self.entries()).unwrap_or_default() {
+            errors.check(match misplaced(&name) {
+                Some(why) => Err(node.error(why)),
+                None => self.fill(&names, &mut fields, &name, node),
+            });
+        }
+        fields
     }
 
-    /// Puts each field into the slot that corresponds to its name.
-    fn fill(&self, names: &[&str], slots: &mut [Option<Node<'j>>]) -> Result<(), String> {
-        for (name, node) in self.entries()? {
-            let Some((_, slot)) = names.iter().zip(&mut *slots).find(|(known, _)| is_same_name(known, &name)) else {
-                let hint = match nearest(&name, names.iter().copied().map(str::to_owned)) {
-                    Some(meant) => format!("did you mean {meant:?}?"),
-                    None => format!("the fields are {}", names.join(", ")),
-                };
-                return Err(self.error(format_args!("unknown field {:?}; {hint}", shorten(&name))));
+    /// Checks the names of an object's fields like [`Node::known_fields`].
+    pub(super) fn check_fields(&self, names: &[&str]) -> Result<(), String> {
+        let mut slots: Vec<_> = names.iter().map(|_| None).collect();
+        ErrorList::collect(self.entries()?.into_iter().map(|(name, node)| self.fill(names, &mut slots, &name, node)))
+            .map(drop)
+    }
+
+    /// Puts a field into the slot that corresponds to its name.
+    fn fill(&self, names: &[&str], slots: &mut [Option<Node<'j>>], name: &str, node: Node<'j>) -> Result<(), String> {
+        let Some((_, slot)) = names.iter().zip(slots).find(|(known, _)| is_same_name(known, name)) else {
+            let hint = match nearest(name, names.iter().copied().map(str::to_owned)) {
+                Some(meant) => format!("did you mean {meant:?}?"),
+                None => format!("the fields are {}", names.join(", ")),
             };
-            if slot.replace(node).is_some() {
-                return Err(self.repeated(&name));
-            }
-        }
-        Ok(())
+            return Err(self.error(format_args!("unknown field {:?}; {hint}", shorten(name))));
+        };
+        slot.replace(node).map_or(Ok(()), |_| Err(self.repeated(name)))
     }
 
     /// `None` for `null`.

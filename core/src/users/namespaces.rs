@@ -11,13 +11,14 @@ use crate::auth::channel_pattern::ClaimPath;
 use crate::auth::grant::Denied;
 use crate::auth::identity::{Identity, StrayClaim, TokenError};
 use crate::base::boxed_map::BoxedMap;
+use crate::base::error_list::ErrorList;
 use crate::base::name_table::NameTable;
 use crate::base::text::{self, shorten};
 use crate::model::channel::Channel;
 use crate::model::feed::Feed;
 use crate::model::name::{CHARACTERS, ChannelName, NAME_BYTES_MAX, is_segment};
 use crate::model::pattern::Pattern;
-use crate::model::settings::{Context, PartialSettings, SETTINGS, Scope};
+use crate::model::settings::{Context, PartialSettings, SETTING_NAMES, SETTINGS, Scope};
 use crate::settings::{BridgeSettings, BridgeSystem, Config};
 
 /// The size limit of `WRS_NAMESPACES`.
@@ -132,14 +133,12 @@ pub(crate) struct Namespace {
 }
 
 impl Namespace {
-    fn parse(name: &str, node: &Node, config: &Config) -> Result<Self, String> {
-        if let Some((field, value)) =
-            node.entries()?.iter().find(|(field, _)| matches!(&**field, "concurrency" | "rate"))
-        {
-            return Err(value.error(format_args!(
-                "{field} belongs inside queue, as in queue = {{ concurrency = 20, rate = \"10/s\" }}"
-            )));
-        }
+    /// Adds every error to `errors`, which must be empty. After an error, the result is fit only for further checks.
+    fn parse(name: &str, node: &Node, config: &Config, errors: &mut ErrorList) -> Self {
+        let misplaced = |field: &str| {
+            matches!(field, "concurrency" | "rate")
+                .then(|| format!("{field} belongs inside queue, as in queue = {{ concurrency = 20, rate = \"10/s\" }}"))
+        };
         const FIELDS: [&str; Scope::Named.count() + 11] = Scope::Named.fields(&[
             "maxChannels",
             "allow",
@@ -166,58 +165,86 @@ impl Namespace {
             wildcards,
             max_snapshot,
             shared,
-        ] = node.fields(FIELDS)?.map(|field| field.and_then(Node::non_null));
-        // A request may have unknown fields in `history`, but a misspelled limit in a file must not go unnoticed.
-        for (setting, value) in SETTINGS.iter().zip(&settings) {
-            if let Some(value) = value
-                && value.is_object()
-                && !setting.fields.is_empty()
-            {
-                value.check_fields(setting.fields)?;
-            }
-        }
-        let texts = settings.map(|field| field.map(|field| field.text()));
-        let mut settings = PartialSettings::parse(&FIELDS, &texts, Context::new(config.send_buffer_bytes_max, None))
-            .map_err(|why| node.error(why))?;
-        if let Some(shared) = &shared
-            && shared.read("true or false", text::switch)?
-        {
-            settings = settings.into_shared().map_err(|why| shared.error(why))?;
-            if bridge.is_some() {
-                return Err(shared.error("cannot be combined with \"bridge\""));
-            }
-            // A test server has no engine, so the history that `shared` implies stays in its memory.
-            settings.shared = !config.is_test_server;
-        }
-        // Without a pattern, the other settings can only be checked against the pattern of each channel.
-        let pattern =
-            settings.pattern.or(Some(if settings.queue.is_some() { Pattern::WorkQueue } else { Pattern::PubSub }));
-        let defaults = PartialSettings { pattern, ..settings }.complete(None).map_err(|why| node.error(why))?;
+        ] = node.known_fields(FIELDS, misplaced, errors).map(|field| field.and_then(Node::non_null));
+        let context = Context::new(config.send_buffer_bytes_max, None);
+        let settings = parse_settings(node, &settings, context, errors);
+        // A misspelled or invalid setting would make the fields that depend on it look wrong too.
+        let checked = settings.filter(|_| errors.is_empty());
+        let checked =
+            checked.and_then(|settings| errors.check(complete(node, settings, shared, bridge.is_some(), config)));
+        let wildcards = checked.as_ref().and_then(|(_, defaults)| {
+            errors.check(WildcardSettings::parse(wildcards, max_snapshot, defaults.clone()))?
+        });
+        let bridge = checked.as_ref().and_then(|(settings, _)| errors.check(Directions::parse(&bridge?, settings)));
+        let settings = checked.map(|(settings, _)| settings).unwrap_or_default();
+
         const COUNT: &str = "a whole number of at least 1";
         const SIZE: &str = "a size such as \"64KiB\"";
+        let mut quota = |node, expected, read| errors.check(Quota::parse(node, expected, read)).unwrap_or_default();
+        let limits = NamespaceLimits {
+            channels_per_user: quota(per_user, COUNT, text::whole).limit(),
+            storage: quota(storage, SIZE, text::size).limit(),
+            message_size: quota(message_size, SIZE, text::size),
+            message_rate: quota(message_rate, COUNT, text::whole),
+        };
         let count = |node: Node| node.read(COUNT, |given| text::whole(given).filter(|n| *n > 0));
-        Ok(Namespace {
-            limits: NamespaceLimits {
-                channels_per_user: Quota::parse(per_user, COUNT, text::whole)?.limit(),
-                storage: Quota::parse(storage, SIZE, text::size)?.limit(),
-                message_size: Quota::parse(message_size, SIZE, text::size)?,
-                message_rate: Quota::parse(message_rate, COUNT, text::whole)?,
-            },
-            wildcards: WildcardSettings::parse(wildcards, max_snapshot, defaults)?,
-            bridge: bridge
-                .map(|bridge| Directions::parse(&bridge, &settings))
-                .transpose()?
-                .filter(|_| !config.is_test_server)
-                .unwrap_or_default(),
+        let user = ClaimPath::new(&config.jwt.user_claim);
+        Namespace {
+            limits,
+            wildcards,
+            bridge: bridge.filter(|_| !config.is_test_server).unwrap_or_default(),
             settings,
             on_use: PartialSettings::default().complete(Some(&settings)).ok(),
-            max_channels: max_channels.map_or(Ok(MAX_CHANNELS_DEFAULT), count)?,
-            rules: allow.map_or(Ok(Rules::default()), |allow| {
-                Rules::parse(name, &allow, &ClaimPath::new(&config.jwt.user_claim))
-            })?,
-            authorize: authorize.as_ref().map(Endpoint::parse).transpose()?,
-        })
+            max_channels: max_channels.and_then(|node| errors.check(count(node))).unwrap_or(MAX_CHANNELS_DEFAULT),
+            rules: allow.and_then(|allow| errors.check(Rules::parse(name, &allow, &user))).unwrap_or_default(),
+            authorize: authorize.and_then(|node| errors.check(Endpoint::parse(&node))),
+        }
     }
+}
+
+/// Parses the channel settings of a namespace. `values` is in the order of [`SETTINGS`].
+fn parse_settings(
+    node: &Node,
+    values: &[Option<Node>],
+    context: Context<'_>,
+    errors: &mut ErrorList,
+) -> Option<PartialSettings> {
+    let mut texts: Vec<_> = values.iter().map(|value| value.as_ref().map(Node::text)).collect();
+    for (((setting, name), value), text) in SETTINGS.iter().zip(SETTING_NAMES).zip(values).zip(&mut texts) {
+        // A request may have unknown fields in `history`, but a misspelled limit in a file must not go unnoticed.
+        let object = value.as_ref().filter(|value| value.is_object() && !setting.fields.is_empty());
+        let checked = object.map_or(Ok(()), |object| object.check_fields(setting.fields)).and_then(|()| {
+            PartialSettings::parse(&[name], std::slice::from_ref(text), context).map_err(|why| node.error(why))
+        });
+        if errors.check(checked).is_none() {
+            *text = None;
+        }
+    }
+    errors.check(PartialSettings::parse(&SETTING_NAMES, &texts, context).map_err(|why| node.error(why)))
+}
+
+/// Applies `shared` to the settings of a namespace, and checks them against each other. Also returns a channel that has them.
+fn complete(
+    node: &Node,
+    mut settings: PartialSettings,
+    shared: Option<Node>,
+    has_bridge: bool,
+    config: &Config,
+) -> Result<(PartialSettings, Channel), String> {
+    if let Some(shared) = &shared
+        && shared.read("true or false", text::switch)?
+    {
+        settings = settings.into_shared().map_err(|why| shared.error(why))?;
+        if has_bridge {
+            return Err(shared.error("cannot be combined with \"bridge\""));
+        }
+        // A test server has no engine, so the history that `shared` implies stays in its memory.
+        settings.shared = !config.is_test_server;
+    }
+    // Without a pattern, the other settings can only be checked against the pattern of each channel.
+    let pattern =
+        settings.pattern.or(Some(if settings.queue.is_some() { Pattern::WorkQueue } else { Pattern::PubSub }));
+    Ok((settings, PartialSettings { pattern, ..settings }.complete(None).map_err(|why| node.error(why))?))
 }
 
 /// All namespaces of a node.
@@ -227,6 +254,16 @@ pub(crate) struct Namespaces {
     /// The claims that any rule reads.
     read_claims: BTreeSet<StrayClaim>,
     digest: u64,
+    /// The namespaces whose pattern is unknown because of an error. There are none outside the checks before a start.
+    unknown: Unknown,
+}
+
+#[derive(Clone, Default, Debug)]
+enum Unknown {
+    #[default]
+    None,
+    These(BTreeSet<String>),
+    All,
 }
 
 fn claims_read_by_settings(config: &Config) -> impl Iterator<Item = StrayClaim> {
@@ -250,22 +287,49 @@ impl Namespaces {
     }
 
     pub(super) fn parse(bytes: &[u8], config: &Config) -> Result<Self, String> {
+        let mut errors = ErrorList::default();
+        let namespaces = Namespaces::parse_with_errors(bytes, config, &mut errors)?;
+        errors.finish(namespaces)
+    }
+
+    /// Adds the errors in single namespaces to `errors`. After such an error, the result is fit only for further checks.
+    pub(super) fn parse_with_errors(bytes: &[u8], config: &Config, errors: &mut ErrorList) -> Result<Self, String> {
         if bytes.len() > NAMESPACES_BYTES_MAX {
             return Err(format!("the file exceeds {} MiB", NAMESPACES_BYTES_MAX >> 20));
         }
         let json = text::decode(bytes).map_err(|why| why.to_string())?;
-        let mut namespaces = BoxedMap::new();
+        let (mut namespaces, mut unknown) = (BoxedMap::new(), BTreeSet::new());
         for (name, node) in Node::root(&json)?.entries()? {
             if !is_segment(&name) || name.len() + ":x".len() > NAME_BYTES_MAX {
                 let rule = format!("it is the part of a channel name before the first colon, made of {CHARACTERS}");
-                return Err(format!("invalid namespace {:?}: {rule}", shorten(&name)));
+                errors.add(format!("invalid namespace {:?}: {rule}", shorten(&name)));
+                continue;
             }
-            let namespace = Namespace::parse(&name, &node, config)?;
+            let mut own = ErrorList::default();
+            let namespace = Namespace::parse(&name, &node, config, &mut own);
+            if errors.check(own.finish(())).is_none() && namespace.settings.pattern.is_none() {
+                unknown.insert(name.clone());
+            }
             namespaces.insert(name, namespace);
         }
         let paths = namespaces.values().flat_map(|namespace: &Namespace| namespace.rules.claims());
         let read_claims = paths.filter_map(claim_read_by).chain(claims_read_by_settings(config)).collect();
-        Ok(Namespaces { by_name: namespaces.into_iter().collect(), read_claims, digest: digest::of_namespaces(&json) })
+        let (digest, unknown) = (digest::of_namespaces(&json), Unknown::These(unknown));
+        Ok(Namespaces { by_name: namespaces.into_iter().collect(), read_claims, digest, unknown })
+    }
+
+    /// Stands for namespaces that could not be read at all.
+    pub(super) fn unreadable() -> Self {
+        Namespaces { unknown: Unknown::All, ..Self::default() }
+    }
+
+    /// Whether an error hides the pattern of a namespace.
+    pub(super) fn is_unknown(&self, namespace: &str) -> bool {
+        match &self.unknown {
+            Unknown::None => false,
+            Unknown::These(names) => names.contains(namespace),
+            Unknown::All => true,
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -385,12 +449,13 @@ impl Namespaces {
 
     /// Redis returns a node's own messages without a mark, so a channel with both directions would get them twice.
     pub(super) fn check_bridge(&self, system: Option<BridgeSystem>) -> Result<(), String> {
-        match self.iter().find(|(_, namespace)| namespace.bridge.is_in && namespace.bridge.is_out) {
-            Some((name, _)) if system == Some(BridgeSystem::Redis) => {
-                Err(format!("{name}.bridge must be \"in\" or \"out\" with Redis; \"both\" requires NATS"))
+        let mut errors = ErrorList::default();
+        for (name, namespace) in self.iter().filter(|_| system == Some(BridgeSystem::Redis)) {
+            if namespace.bridge.is_in && namespace.bridge.is_out {
+                errors.add(format!("{name}.bridge must be \"in\" or \"out\" with Redis; \"both\" requires NATS"));
             }
-            _ => Ok(()),
         }
+        errors.finish(())
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &Namespace)> {

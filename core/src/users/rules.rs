@@ -6,6 +6,7 @@ use serde_json::{Map, Value};
 use super::json::Node;
 use crate::auth::channel_pattern::{ChannelPattern, ClaimPath};
 use crate::auth::tokens::Permissions;
+use crate::base::error_list::ErrorList;
 use crate::base::text::{self, shorten};
 
 /// The most rules of a namespace, and the most patterns of a rule.
@@ -35,7 +36,7 @@ impl Rules {
         if rules.len() > RULES_MAX {
             return Err(allow.error(format_args!("a namespace may have at most {RULES_MAX} rules")));
         }
-        rules.iter().map(|rule| Rule::parse(namespace, rule, user)).collect::<Result<_, _>>().map(Rules)
+        ErrorList::collect(rules.iter().map(|rule| Rule::parse(namespace, rule, user))).map(Rules)
     }
 
     /// What the rules allow on a channel. Without `claims`, only anonymous rules apply.
@@ -93,27 +94,31 @@ impl Rules {
 impl Rule {
     /// A field that is `null` is an error here, because ignoring it could widen the rule.
     fn parse(namespace: &str, rule: &Node, user: &ClaimPath) -> Result<Self, String> {
-        let [channels, granted, conditions, anonymous] = rule.fields(["channels", "may", "if", "anonymous"])?;
-        let missing = |field| rule.error(format_args!("the field \"{field}\" is missing or empty"));
-        let channels = channels.map_or_else(Vec::new, |channels| channels.elements());
-        let channels: Vec<_> =
-            channels.iter().map(|element| pattern(namespace, element, user)).collect::<Result<_, _>>()?;
-        let words = granted.map_or_else(Vec::new, |granted| granted.elements());
-        let granted =
-            words.iter().try_fold(NOTHING, |granted, word| permission(word).map(|more| union(granted, more)))?;
-        let conditions = conditions.map_or(Ok(Vec::new()), |node| parse_conditions(&node))?;
-        let is_anonymous = anonymous.map_or(Ok(false), |anonymous| anonymous.read("true or false", text::switch))?;
-        if channels.is_empty() {
-            Err(missing("channels"))
-        } else if granted == NOTHING {
-            Err(missing("may"))
-        } else if channels.len() > RULES_MAX {
-            Err(rule.error(format_args!("a rule may have at most {RULES_MAX} patterns")))
-        } else if is_anonymous && (!conditions.is_empty() || channels.iter().any(ChannelPattern::has_placeholder)) {
-            Err(rule.error("an anonymous client has no claims, so the rule cannot use \"if\" or placeholders"))
-        } else {
-            Ok(Rule { channels, permissions: granted, conditions, is_anonymous })
+        let mut errors = ErrorList::default();
+        let [channels, granted, conditions, anonymous] =
+            rule.known_fields(["channels", "may", "if", "anonymous"], |_| None, &mut errors);
+        let [channels, words] = [channels, granted].map(|field| field.map_or_else(Vec::new, |field| field.elements()));
+        // An unknown field may be the missing one.
+        if errors.is_empty() {
+            for (field, _) in
+                [("channels", &channels), ("may", &words)].iter().filter(|(_, elements)| elements.is_empty())
+            {
+                errors.add(rule.error(format_args!("the field \"{field}\" is missing or empty")));
+            }
         }
+        if channels.len() > RULES_MAX {
+            errors.add(rule.error(format_args!("a rule may have at most {RULES_MAX} patterns")));
+        }
+        let channels: Vec<_> =
+            channels.iter().filter_map(|element| errors.check(pattern(namespace, element, user))).collect();
+        let permissions = words.iter().filter_map(|word| errors.check(permission(word))).fold(NOTHING, union);
+        let conditions = conditions.and_then(|node| errors.check(parse_conditions(&node))).unwrap_or_default();
+        let is_anonymous =
+            anonymous.and_then(|node| errors.check(node.read("true or false", text::switch))) == Some(true);
+        if is_anonymous && (!conditions.is_empty() || channels.iter().any(ChannelPattern::has_placeholder)) {
+            errors.add(rule.error("an anonymous client has no claims, so the rule cannot use \"if\" or placeholders"));
+        }
+        errors.finish(Rule { channels, permissions, conditions, is_anonymous })
     }
 
     fn applies(&self, name: &str, claims: Option<&Value>) -> bool {
@@ -182,7 +187,7 @@ fn parse_conditions(node: &Node) -> Result<Vec<(ClaimPath, Value)>, String> {
     if entries.is_empty() {
         return Err(node.error("it names no claim, so every user would match; add a claim or remove the field"));
     }
-    entries.iter().map(|(claim, wanted)| condition(claim, wanted)).collect()
+    ErrorList::collect(entries.iter().map(|(claim, wanted)| condition(claim, wanted)))
 }
 
 fn condition(claim: &str, wanted: &Node) -> Result<(ClaimPath, Value), String> {

@@ -11,6 +11,7 @@ use super::json::Node;
 use super::namespaces::Namespaces;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::cron::Timetable;
+use crate::base::error_list::ErrorList;
 use crate::base::name::ChannelName;
 use crate::base::text::{self, shorten};
 use crate::codec::meta::{NAME_BYTES_MAX, is_valid_name};
@@ -70,7 +71,7 @@ impl Schedule {
         }
         // The text is kept, because a value would round large numbers.
         let data = data.and_then(Node::non_null).map(|data| data.json().to_owned());
-        Schedule::new(name, &node, [queue, cron, zone], data, namespaces, config)
+        Schedule::new(name, &node, [queue, cron, zone], data, namespaces, config).map_err(|why| why.replace('\n', ". "))
     }
 
     /// Returns `None` if this version cannot evaluate the definition.
@@ -96,9 +97,24 @@ impl Schedule {
         if !node.is_object() {
             return Err(node.expected("a table with a name, such as [schedules.nightly]"));
         }
-        let [queue, cron, zone, data] = node.fields(["queue", "cron", "timezone", "data"])?;
-        let data = data.and_then(Node::non_null).map(|data| data.value()).transpose()?;
-        Schedule::new(name, node, [queue, cron, zone], data.map(|data| data.to_string()), namespaces, config)
+        let mut errors = ErrorList::default();
+        let [queue, cron, zone, data] = node.known_fields(["queue", "cron", "timezone", "data"], |_| None, &mut errors);
+        // An unknown field may be the missing one.
+        if !errors.is_empty() && (queue.is_none() || cron.is_none()) {
+            return Err(errors.into_text());
+        }
+        let data = data.and_then(Node::non_null).and_then(|data| errors.check(data.value()));
+        match errors.check(Schedule::new(
+            name,
+            node,
+            [queue, cron, zone],
+            data.map(|data| data.to_string()),
+            namespaces,
+            config,
+        )) {
+            Some(schedule) => errors.finish(schedule),
+            None => Err(errors.into_text()),
+        }
     }
 
     fn new(
@@ -109,25 +125,22 @@ impl Schedule {
         namespaces: &Namespaces,
         config: &Config,
     ) -> Result<Self, String> {
+        let mut errors = ErrorList::default();
         if !is_valid_name(&name) {
-            return Err(node.error(format_args!(
+            errors.add(node.error(format_args!(
                 "invalid name; use 1 to {NAME_BYTES_MAX} of the characters A-Z a-z 0-9 _ - . : as in \"nightly\". The names \
                  open, error and wrs.* are reserved"
             )));
         }
         let [queue, cron, zone] = fields.map(|field| field.and_then(Node::non_null));
-        let queue = queue.ok_or_else(|| node.error("queue is missing, such as \"jobs:reports\""))?;
-        let cron = cron.ok_or_else(|| node.error("cron is missing, such as \"0 3 * * *\""))?;
-        let (queue, expression) = (parse_queue(&queue, namespaces)?, cron.text());
-        let mut timetable = Timetable::parse(text::value(&expression)).map_err(|why| {
-            let examples = "\"0 3 * * *\", \"*/15 9-17 * * MON-FRI\" or \"@hourly\"";
-            cron.error(format_args!("{:?} is invalid: {why}. Write it like {examples}", shorten(&expression)))
-        })?;
-        if let Some(zone) = zone {
-            timetable = zone.read("a time zone such as \"Europe/Berlin\" or \"UTC\"", |name| {
-                timetable.in_zone(text::value(name))
-            })?;
-        }
+        let queue = queue.ok_or_else(|| node.error("queue is missing, such as \"jobs:reports\""));
+        let queue = errors.check(queue.and_then(|queue| parse_queue(&queue, namespaces)));
+        let cron = errors.check(cron.ok_or_else(|| node.error("cron is missing, such as \"0 3 * * *\"")));
+        let timetable = parse_timetable(cron.as_ref(), zone.as_ref(), &mut errors);
+        let (Some(queue), Some(cron), Some(timetable), true) = (queue, cron, timetable, errors.is_empty()) else {
+            return Err(errors.into_text());
+        };
+        let expression = cron.text();
         let warning = timetable.differs_from_crontab().then(|| {
             cron.error(format_args!(
                 "{:?} runs on the days that match either day field, but crontab requires both if one starts with \"*\". \
@@ -163,11 +176,28 @@ impl Schedule {
     }
 }
 
+fn parse_timetable(cron: Option<&Node>, zone: Option<&Node>, errors: &mut ErrorList) -> Option<Timetable> {
+    let timetable = cron.and_then(|cron| {
+        let expression = cron.text();
+        errors.check(Timetable::parse(text::value(&expression)).map_err(|why| {
+            let examples = "\"0 3 * * *\", \"*/15 9-17 * * MON-FRI\" or \"@hourly\"";
+            cron.error(format_args!("{:?} is invalid: {why}. Write it like {examples}", shorten(&expression)))
+        }))
+    });
+    let Some(zone) = zone else { return timetable };
+    // After an error in the expression, any other one serves to check the zone.
+    let timetable = timetable.or_else(|| Timetable::parse("@hourly").ok())?;
+    errors.check(
+        zone.read("a time zone such as \"Europe/Berlin\" or \"UTC\"", |name| timetable.in_zone(text::value(name))),
+    )
+}
+
 fn parse_queue(node: &Node, namespaces: &Namespaces) -> Result<ChannelName, String> {
     let name =
         node.read("the name of a queue, such as \"jobs:reports\"", |text| ChannelName::parse(text::value(text)).ok())?;
     match namespaces.get(name.namespace()).and_then(|namespace| namespace.settings.pattern) {
         Some(Pattern::WorkQueue) => Ok(name),
+        None if namespaces.is_unknown(name.namespace()) => Ok(name),
         _ => Err(node.error(format_args!(
             "{name} is not in a namespace of work queues; [namespaces.{}] needs pattern = \"work-queue\"",
             name.namespace()
@@ -182,10 +212,15 @@ pub(crate) struct Schedules(BoxedMap<String, Arc<Schedule>>);
 impl Schedules {
     /// The schedules of a configuration that [`prepare`](super::prepare) has accepted.
     pub(crate) fn of(config: &Config) -> Self {
-        Schedules::parse(config).unwrap_or_default()
+        config
+            .schedules
+            .json
+            .as_ref()
+            .and_then(|_| Schedules::parse(config, &Namespaces::of(config)).ok())
+            .unwrap_or_default()
     }
 
-    pub(super) fn parse(config: &Config) -> Result<Self, String> {
+    pub(super) fn parse(config: &Config, namespaces: &Namespaces) -> Result<Self, String> {
         let Some(json) = &config.schedules.json else { return Ok(Schedules::default()) };
         let root = Node::root(json)?;
         if !root.is_object() {
@@ -195,17 +230,15 @@ impl Schedules {
         if entries.len() > SCHEDULES_MAX {
             return Err(format!("there are {}, and the limit is {SCHEDULES_MAX}", entries.len()));
         }
+        let mut errors = ErrorList::default();
         if config.engine.is_some() && config.data_dir.is_none() && !entries.is_empty() {
-            return Err(
-                "cannot be combined with WRS_ENGINE without WRS_DATA_DIR; put them on the server that has the work queues"
-                    .to_owned(),
-            );
+            errors.add("cannot be combined with WRS_ENGINE without WRS_DATA_DIR; put them on the server that has the work queues");
         }
-        let namespaces = Namespaces::of(config);
         let parse = |(name, node): (String, Node)| {
-            Ok((name.clone(), Arc::new(Schedule::parse(name, &node, &namespaces, config)?)))
+            Some((name.clone(), Arc::new(errors.check(Schedule::parse(name, &node, namespaces, config))?)))
         };
-        entries.into_iter().map(parse).collect::<Result<_, _>>().map(Schedules)
+        let schedules = Schedules(entries.into_iter().filter_map(parse).collect());
+        errors.finish(schedules)
     }
 
     pub(crate) fn is_empty(&self) -> bool {

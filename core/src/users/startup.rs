@@ -8,6 +8,7 @@ use super::public_key::SUPPORTED;
 use super::schedules::Schedules;
 use super::warnings::namespace_warnings;
 use super::{audience, secret};
+use crate::base::error_list::ErrorList;
 use crate::base::text;
 use crate::model::pattern::Pattern;
 use crate::settings::{BridgeSettings, Config, JwtSettings, KeySource, Rules};
@@ -34,13 +35,16 @@ const CONNECTING: [(&str, &str); 4] = [
     ("GET", "/channels/room:42/events"),
 ];
 
-/// Checks the settings for users, namespaces and schedules, and loads the files that they name into `config`. Returns warnings for the log.
+/// Checks the settings for users, namespaces and schedules, and loads the files that they name into `config`. Returns warnings for the log,
+/// or all errors, one per line.
 pub(crate) fn prepare(
     config: &mut Config,
     read: impl Fn(&Path, usize) -> Result<Vec<u8>, String>,
 ) -> Result<Vec<String>, String> {
-    let mut warnings = prepare_users(config, read)?;
-    let schedules = Schedules::parse(config).map_err(|why| config.schedules.locate(&why))?;
+    let (mut warnings, mut errors) = (Vec::new(), ErrorList::default());
+    let namespaces = prepare_users(config, read, &mut warnings, &mut errors);
+    let schedules = Schedules::parse(config, &namespaces).map_err(|why| config.schedules.locate(&why));
+    let schedules = errors.check(schedules).unwrap_or_default();
     warnings.extend(schedules.warnings().map(|warning| config.schedules.locate(warning)));
     if !schedules.is_empty() && config.data_dir.is_none() {
         warnings.push("WRS_SCHEDULES cannot run without WRS_DATA_DIR, which work queues need".into());
@@ -48,7 +52,7 @@ pub(crate) fn prepare(
     if config.engine.is_some() {
         warnings.extend(relay_warnings(config, &schedules).map(String::from));
     }
-    Ok(warnings)
+    errors.finish(warnings)
 }
 
 /// Names the settings that work within one server, although the engine makes several look like one.
@@ -77,29 +81,31 @@ fn relay_warnings(config: &Config, schedules: &Schedules) -> impl Iterator<Item 
     warnings.into_iter().filter_map(|(applies, warning)| applies.then_some(warning))
 }
 
+/// Returns the namespaces, as far as they are valid.
 fn prepare_users(
     config: &mut Config,
     read: impl Fn(&Path, usize) -> Result<Vec<u8>, String>,
-) -> Result<Vec<String>, String> {
-    let mut warnings = check_jwt(&config.jwt)?;
+    warnings: &mut Vec<String>,
+    errors: &mut ErrorList,
+) -> Namespaces {
+    warnings.extend(check_jwt(&config.jwt, errors));
     if config.authorize.old.is_some() && config.authorize.current.is_none() {
-        return Err("WRS_AUTHORIZE_SECRET_OLD requires WRS_AUTHORIZE_SECRET to be set to the new secret".to_owned());
+        errors.add("WRS_AUTHORIZE_SECRET_OLD requires WRS_AUTHORIZE_SECRET to be set to the new secret");
     }
     let has_namespaces = config.namespaces.path.is_some() || config.namespaces.json.is_some();
     let bridge = config.bridge.as_ref().map(BridgeSettings::system);
     if bridge.is_some() && !has_namespaces {
-        return Err("WRS_BRIDGE requires WRS_NAMESPACES, where \"bridge\" selects the channels".to_owned());
+        errors.add("WRS_BRIDGE requires WRS_NAMESPACES, where \"bridge\" selects the channels");
     }
     if config.engine.is_some() && !has_namespaces {
-        return Err("WRS_ENGINE requires WRS_NAMESPACES, where \"shared\" selects the channels".to_owned());
+        errors.add("WRS_ENGINE requires WRS_NAMESPACES, where \"shared\" selects the channels");
     }
     let variable = match &config.jwt {
-        jwt if jwt.secret.is_some() => "WRS_JWT_SECRET",
-        jwt if jwt.keys.is_some() => "WRS_JWT_KEYS",
-        _ if has_namespaces => "WRS_NAMESPACES",
-        _ => return Ok(warnings),
+        jwt if jwt.secret.is_some() => Some("WRS_JWT_SECRET"),
+        jwt if jwt.keys.is_some() => Some("WRS_JWT_KEYS"),
+        _ => has_namespaces.then_some("WRS_NAMESPACES"),
     };
-    warnings.extend(check_rules(variable, config)?);
+    warnings.extend(variable.and_then(|variable| errors.check(check_rules(variable, config))?));
     let load = |path: &Path, limit| {
         let bytes = read(path, limit)?;
         if bytes.len() > limit {
@@ -112,19 +118,34 @@ fn prepare_users(
             0 => Err(format!("the set has no signing key for {SUPPORTED}")),
             _ => Ok(json),
         });
-        config.jwt.keys_json = Some(json.map_err(|why| format!("WRS_JWT_KEYS={path:?}: {why}"))?);
+        config.jwt.keys_json = errors.check(json.map_err(|why| format!("WRS_JWT_KEYS={path:?}: {why}")));
     }
     if let Some(path) = &config.namespaces.path {
-        config.namespaces.json = Some(load(path, NAMESPACES_BYTES_MAX).map_err(|why| config.namespaces.locate(&why))?);
+        config.namespaces.json =
+            errors.check(load(path, NAMESPACES_BYTES_MAX).map_err(|why| config.namespaces.locate(&why)));
     }
-    if let Some(json) = &config.namespaces.json {
-        let namespaces = Namespaces::parse(json.as_bytes(), config).map_err(|mut why| {
-            why.extend(config.namespaces.unexpanded_variable(json).map(|hint| format!(" ({hint})")));
-            config.namespaces.locate(&why)
-        })?;
-        namespaces.check_bridge(bridge).map_err(|why| config.namespaces.locate(&why))?;
-        namespaces.check_authorize(config.authorize.current.is_some()).map_err(|why| config.namespaces.locate(&why))?;
-        namespaces.check_engine(config.engine.is_some()).map_err(|why| config.namespaces.locate(&why))?;
+    let Some(json) = &config.namespaces.json else {
+        return if has_namespaces || config.namespaces.is_invalid {
+            Namespaces::unreadable()
+        } else {
+            Namespaces::default()
+        };
+    };
+    let mut own = ErrorList::default();
+    let namespaces = Namespaces::parse_with_errors(json.as_bytes(), config, &mut own);
+    let namespaces = own.check(namespaces).unwrap_or_else(Namespaces::unreadable);
+    if let Err(mut why) = own.finish(()) {
+        why.extend(config.namespaces.unexpanded_variable(json).map(|hint| format!(" ({hint})")));
+        errors.add(config.namespaces.locate(&why));
+    }
+    for result in [
+        namespaces.check_bridge(bridge),
+        namespaces.check_authorize(config.authorize.current.is_some()),
+        namespaces.check_engine(config.engine.is_some()),
+    ] {
+        errors.check(result.map_err(|why| config.namespaces.locate(&why)));
+    }
+    if errors.is_empty() {
         warnings.extend(namespace_warnings(&config.namespaces, json, &namespaces));
         if config.engine.is_some() && namespaces.first_shared().is_none() {
             warnings.push("WRS_ENGINE is set, but no namespace has \"shared\"".into());
@@ -157,19 +178,21 @@ fn prepare_users(
                 .push("WRS_NAMESPACES has rules for users, but neither WRS_JWT_SECRET nor WRS_JWT_KEYS is set".into());
         }
     }
-    Ok(warnings)
+    namespaces
 }
 
-fn check_jwt(jwt: &JwtSettings) -> Result<Vec<String>, String> {
+/// Returns warnings.
+fn check_jwt(jwt: &JwtSettings, errors: &mut ErrorList) -> Vec<String> {
     if jwt.old_secret.is_some() && jwt.secret.is_none() {
-        return Err("WRS_JWT_SECRET_OLD requires WRS_JWT_SECRET to be set to the new secret".to_owned());
+        errors.add("WRS_JWT_SECRET_OLD requires WRS_JWT_SECRET to be set to the new secret");
     }
     if let Some(KeySource::Url(url)) = &jwt.keys {
-        Url::parse(url).map_err(|why| format!("WRS_JWT_KEYS {why}"))?;
+        errors.check(Url::parse(url).map_err(|why| format!("WRS_JWT_KEYS {why}")));
         if jwt.issuer.is_none() || jwt.audience.is_none() {
-            return Err("WRS_JWT_KEYS is a URL, which requires WRS_JWT_ISSUER and WRS_JWT_AUDIENCE: otherwise tokens \
-                        that the provider issued for other applications would be accepted"
-                .to_owned());
+            errors.add(
+                "WRS_JWT_KEYS is a URL, which requires WRS_JWT_ISSUER and WRS_JWT_AUDIENCE: otherwise tokens \
+                 that the provider issued for other applications would be accepted",
+            );
         }
     }
     let unused = [("WRS_JWT_ISSUER", &jwt.issuer), ("WRS_JWT_AUDIENCE", &jwt.audience)];
@@ -185,7 +208,7 @@ fn check_jwt(jwt: &JwtSettings) -> Result<Vec<String>, String> {
                 .to_owned(),
         );
     }
-    Ok(warnings)
+    warnings
 }
 
 /// Without guarded management, anyone could create a user's channel first and keep its token.

@@ -12,6 +12,7 @@ use wrs_core::action::Over;
 use wrs_core::config::{Config, TlsPaths};
 use wrs_core::unstable::codec::pem;
 use wrs_core::unstable::codec::tls::{self, LinkTls, TlsError};
+use wrs_core::unstable::error_list::ErrorList;
 use wrs_core::unstable::event::Event;
 use wrs_core::unstable::time::rfc_3339;
 use wrs_core::wire::line::Line;
@@ -41,16 +42,16 @@ impl Certificates {
                 Ok((tls::server_config(chain, key)?, expiry_warning(&paths.cert, chain)))
             })
         };
-        let (clients, expiry_warning) = config.tls.as_ref().map(read_for_clients).transpose()?.unzip();
-        Ok(Certificates {
+        let mut errors = ErrorList::default();
+        let (clients, expiry_warning) =
+            config.tls.as_ref().and_then(|paths| errors.check(read_for_clients(paths))).unzip();
+        let links =
+            config.node_tls.as_ref().and_then(|paths| errors.check(read_key_pair(paths, "WRS_NODE_SSL", LinkTls::new)));
+        errors.finish(Certificates {
             clients,
             expiry_warning: expiry_warning.flatten(),
             http2_clients: None,
-            links: config
-                .node_tls
-                .as_ref()
-                .map(|paths| read_key_pair(paths, "WRS_NODE_SSL", LinkTls::new))
-                .transpose()?,
+            links,
             probe: config.public_ssl.then(tls::probe_config).transpose().map_err(|error| error.to_string())?,
         })
     }
@@ -159,7 +160,9 @@ fn read_key_pair<T>(
     let cert = format!("{prefix}_CERT_PATH={:?}", paths.cert.display().to_string());
     let key = format!("{prefix}_KEY_PATH={:?}", paths.key.display().to_string());
     let read = |path: &Path, name: &str| std::fs::read(path).map_err(|error| format!("{name}: {error}"));
-    let (certificate, private) = (read(&paths.cert, &cert)?, read(&paths.key, &key)?);
+    let mut errors = ErrorList::default();
+    let files = errors.check(read(&paths.cert, &cert)).zip(errors.check(read(&paths.key, &key)));
+    let (certificate, private) = files.ok_or_else(|| errors.into_text())?;
     make(&certificate, &private).map_err(|error| match error {
         TlsError::NoCertificate | TlsError::Certificate(_) => format!("{cert}: {error}"),
         TlsError::NoKey | TlsError::Key(_) => format!("{key}: {error}"),

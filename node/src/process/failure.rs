@@ -1,4 +1,4 @@
-//! Fatal errors: a one-line message and an exit code.
+//! Fatal errors: a message and an exit code. The message has one line per error.
 
 use std::io;
 use std::process::ExitCode;
@@ -46,7 +46,8 @@ impl Failure {
 
     /// Writes the message to standard error and returns the exit code.
     pub fn report(&self) -> ExitCode {
-        output::write_error(format!("{}: {}", wrs_client::program(), self.why));
+        let prefix = format!("{}: ", wrs_client::program());
+        output::write_error(format!("{prefix}{}", self.why.replace('\n', &format!("\n{prefix}"))));
         ExitCode::from(self.code)
     }
 }

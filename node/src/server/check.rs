@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 
 use wrs_core::boot::{check_rules, check_urls};
 use wrs_core::config::Config;
+use wrs_core::unstable::error_list::ErrorList;
 use wrs_core::unstable::text;
 use wrs_core::unstable::web::MARKDOWN_BYTES_MAX;
 
@@ -40,22 +41,33 @@ pub(super) struct Checked {
     pub(super) warnings: Vec<String>,
 }
 
-/// Checks the access rules and URLs, and reads the certificates and the readme. An error names its variable.
+/// Checks the access rules and URLs, and reads the certificates and the readme. Returns all errors, one per line. Each names its variable.
 pub(super) fn check(config: &Config) -> Result<Checked, String> {
-    let mut warnings = check_rules(config)?;
-    check_urls(config)?;
-    let certificates = Certificates::read(config)?;
+    let mut errors = ErrorList::default();
+    let mut warnings = errors.check(check_rules(config)).unwrap_or_default();
+    errors.check(check_urls(config));
+    let certificates = errors.check(Certificates::read(config));
+    let readme = config.readme_path.as_deref().and_then(|path| errors.check(read_readme(path)));
+    let Some(certificates) = certificates else { return Err(errors.into_text()) };
     warnings.extend(certificates.warning());
-    let readme = config.readme_path.as_deref().map(read_readme).transpose()?;
     if readme.as_ref().is_some_and(|text| text.len() > MARKDOWN_BYTES_MAX) {
         let shown = "/readme will show it as plain text";
         warnings.push(format!("WRS_README_PATH is larger than {MARKDOWN_BYTES_MAX} bytes: {shown}"));
     }
-    Ok(Checked { certificates, readme, warnings })
+    errors.finish(Checked { certificates, readme, warnings })
+}
+
+/// Like [`check`], and also checks the path of the data directory.
+pub(super) fn check_with_directory(config: &Config) -> Result<Checked, String> {
+    match (check_data_directory(config), check(config)) {
+        (Ok(()), checked) => checked,
+        (Err(why), Ok(_)) => Err(why),
+        (Err(why), Err(more)) => Err(format!("{why}\n{more}")),
+    }
 }
 
 /// Checks that the data directory is a directory, or does not exist yet.
-pub(super) fn check_data_directory(config: &Config) -> Result<(), String> {
+fn check_data_directory(config: &Config) -> Result<(), String> {
     let Some(path) = &config.data_dir else { return Ok(()) };
     match path.ancestors().find(|ancestor| ancestor.exists()) {
         Some(file) if !file.is_dir() => Err(format!("WRS_DATA_DIR={path:?}: {} is not a directory", file.display())),

@@ -11,9 +11,10 @@ use wrs_core::access;
 use wrs_core::boot::Boot;
 use wrs_core::config::{Command, Config, HostFacts, Listener, LogFormat, Options, Parsed, Subcommand};
 use wrs_core::event::LogEvent;
+use wrs_core::unstable::error_list::ErrorList;
 use wrs_core::unstable::event::Event;
 use wrs_core::unstable::settings::{
-    VERSION, config_file, describe, explain, help_of, is_test_server, preview_schedules,
+    VERSION, config_file, describe, explain, help_of, is_test_server, load_with_errors, preview_schedules,
 };
 use wrs_core::unstable::webhook::Callable;
 
@@ -24,7 +25,7 @@ use crate::process::failure::Failure;
 use crate::process::limits::{open_files_max, raise_open_files_max};
 use crate::process::log::Log;
 use crate::process::output;
-use crate::server::check::{Checked, check, check_data_directory, system_warning};
+use crate::server::check::{Checked, check, check_with_directory, system_warning};
 use crate::server::test_server::TestServer;
 use crate::services::disk::Directory;
 use crate::services::engine;
@@ -54,11 +55,8 @@ pub fn main_with_options(
         parallelism: std::thread::available_parallelism().map_or(1, usize::from),
         open_files_limit: open_files_max(),
     };
-    let done = match Options::load(std::env::args_os().skip(1), std::env::vars_os(), &host, read_file) {
-        Err(error) => {
-            let arguments: Vec<_> = std::env::args_os().skip(1).collect();
-            Err(Failure::bad_configuration(wrs_client::usage_message(&error, &arguments)))
-        }
+    let done = match load(&host) {
+        Err(failure) => Err(failure),
         Ok((Parsed { command, config, warnings }, mut options)) => match command {
             Command::Client(Subcommand::Restore, arguments) => {
                 return wrs_client::run_restore(&arguments, &config, crate::services::restore::restore);
@@ -85,9 +83,35 @@ pub fn main_with_options(
     }
 }
 
+/// Parses the command line and loads the settings. If a node's settings are invalid, the remaining checks add their errors.
+fn load(host: &HostFacts) -> Result<(Parsed, Options), Failure> {
+    let arguments: Vec<_> = std::env::args_os().skip(1).collect();
+    let message = |error| wrs_client::usage_message(&error, &arguments);
+    let ((parsed, mut options), invalid) = load_with_errors(arguments.clone(), std::env::vars_os(), host, read_file)
+        .map_err(|error| Failure::bad_configuration(message(error)))?;
+    if invalid.is_empty() {
+        return Ok((parsed, options));
+    }
+    let mut errors = ErrorList::default();
+    invalid.into_iter().for_each(|error| errors.add(message(error)));
+    if !matches!(parsed.command, Command::Serve | Command::Client(Subcommand::Check, _)) {
+        return Err(Failure::bad_configuration(errors.into_text()));
+    }
+    errors.check(access::prepare(&mut options, &parsed.config, read_file));
+    Err(with_errors_in_files(errors, &parsed.config, &options))
+}
+
+/// Completes a list of errors with those in the files and rules that the settings name.
+fn with_errors_in_files(mut errors: ErrorList, config: &Config, options: &Options) -> Failure {
+    errors.check(check_with_directory(config).map_err(|why| explain(options, &why)));
+    Failure::bad_configuration(errors.into_text())
+}
+
 /// Loads the namespaces and keys into `options`. Returns `warnings` with those that it adds.
 fn prepare_options(config: &Config, options: &mut Options, mut warnings: Vec<String>) -> Result<Vec<String>, Failure> {
-    warnings.extend(access::prepare(options, config, read_file).map_err(Failure::bad_configuration)?);
+    let mut errors = ErrorList::default();
+    let prepared = errors.check(access::prepare(options, config, read_file));
+    warnings.extend(prepared.ok_or_else(|| with_errors_in_files(errors, config, options))?);
     let capacity = config.data_dir.as_deref().and_then(|path| capacity_warning(path, options.storage_max()));
     warnings.extend(capacity.map(|warning| explain(options, &warning)));
     Ok(warnings)
@@ -111,8 +135,7 @@ fn run_test_server(
 /// Runs `wrs check`.
 fn print_check(config: &Config, mut options: Options, warnings: Vec<String>) -> Result<(), Failure> {
     let mut warnings = prepare_options(config, &mut options, warnings)?;
-    let checked = check_data_directory(config).and_then(|()| check(config));
-    let checked = checked.map_err(|why| Failure::bad_configuration(explain(&options, &why)))?;
+    let checked = check_with_directory(config).map_err(|why| Failure::bad_configuration(explain(&options, &why)))?;
     warnings.extend(checked.warnings.iter().map(|warning| explain(&options, warning)));
     let migration = config.data_dir.as_deref().and_then(|path| check_migration(path).unwrap_or_else(Some));
     warnings.extend(migration.map(|warning| explain(&options, &warning)));

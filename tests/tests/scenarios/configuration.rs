@@ -56,6 +56,26 @@ fn the_file_of_init_refuses_an_id_that_looks_like_the_escaped_one_of_another_use
     });
 }
 
+#[test]
+fn a_check_and_a_start_list_the_errors_of_settings_namespaces_and_files_together() {
+    scenario(|runtime| {
+        let project = Project::new(runtime);
+        let files = "ssl-cert-path = 'cert.pem'\nssl-key-path = 'key.pem'\n";
+        let toml =
+            project.read("wrs.toml").replacen("pub-sub", "pub-sup", 1).replace("auth-token-file", "auth-tokn-file");
+        project.write("wrs.toml", &format!("{files}{toml}"));
+        for command in ["check", "serve"] {
+            let (code, _, err) = exit_of(*runtime, &[command, "--shards=many", "--config", &project.config]);
+            let expected = ["auth-tokn-file", "--shards=\"many\"", "pub-sup", "cert.pem", "key.pem"];
+            assert_eq!((code, err.lines().count()), (Some(2), expected.len()), "{err}");
+            assert!(
+                err.lines().zip(expected).all(|(line, part)| line.starts_with("wrs") && line.contains(part)),
+                "{err}"
+            );
+        }
+    });
+}
+
 #[cfg(unix)]
 #[test]
 fn the_commands_that_init_prints_work() {
