@@ -9,7 +9,6 @@ use proptest::test_runner::TestRunner;
 
 use super::model::Channel;
 use super::{Rows, fails_with};
-use crate::machine::clock::log_id;
 use crate::machine::sessions::{Outcome, SESSION_IDLE_MS};
 use crate::machine::state::CacheSizes;
 use crate::machine::{Command, Effect, Entry, Machine, Selection, Totals, generation_entry};
@@ -272,11 +271,11 @@ impl Run {
             Step::Repeat(index) if !self.shards[shard].unconfirmed.is_empty() => {
                 let (write, mut first) = index.get(&self.shards[shard].unconfirmed).clone();
                 if let Ok(Written::Appended(end)) = &mut first {
-                    end.log = log_id(write.channel, self.replicas[0].0.generation());
+                    end.log = write.channel.log(self.replicas[0].0.generation());
                 }
                 let generation = self.replicas[0].0.generation();
                 let is_old =
-                    write.operation.lease().is_some_and(|lease| lease.task.log != log_id(write.channel, generation));
+                    write.operation.lease().is_some_and(|lease| lease.task.log != write.channel.log(generation));
                 if first == Err(Refusal::Foreign) && is_old && generation > 1 {
                     first = Err(Refusal::LeaseLost);
                 }
@@ -284,7 +283,7 @@ impl Run {
                     // Since a recovery, another task may have got that offset.
                     let model = &self.channels[(0..4).position(|index| key(index) == write.channel).unwrap()];
                     let is_taken =
-                        task.log != log_id(write.channel, generation) && task.offset <= model.describe().end.offset;
+                        task.log != write.channel.log(generation) && task.offset <= model.describe().end.offset;
                     let result = self.send(shard, write, false).unwrap();
                     return assert!(result == first || is_taken && result == Err(Refusal::Foreign), "{result:?}");
                 }
