@@ -149,7 +149,7 @@ impl Run {
     fn new() -> Self {
         let mut channels: [Channel; 4] = Default::default();
         for (index, channel) in (0..).zip(&mut channels) {
-            channel.start_generation(log_id(key(index), 1));
+            channel.start_generation(key(index).log(1));
         }
         let machines = [Machine::open_with(&Rows::new(), CacheSizes::FULL), Machine::open(&Rows::new())];
         let replicas = machines.map(|machine| (machine.unwrap(), Rows::new()));
@@ -306,7 +306,7 @@ impl Run {
                 self.apply(&generation_entry(generation));
                 self.apply(&generation_entry(generation - 1));
                 for (index, channel) in self.channels.iter_mut().enumerate() {
-                    channel.start_generation(log_id(key(index), generation));
+                    channel.start_generation(key(index).log(generation));
                 }
             }
             Step::Settle { .. } | Step::Repeat(_) => {}
