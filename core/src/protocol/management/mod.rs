@@ -133,7 +133,7 @@ impl Management {
         pending: Pending,
         (channel, command): (ChannelId, Command),
     ) -> Result<(), Problem> {
-        if !io.broker.catalogue().is(channel, |channel| channel.can_be_kept() && !channel.shared) {
+        if !io.broker.catalogue().is(channel, Channel::can_be_kept) {
             return self.propose(io, stream, pending, command);
         }
         check_disk(io.broker)?;
