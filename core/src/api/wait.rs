@@ -1,6 +1,8 @@
 //! The options `delay` and `at`, which say when a task is due.
 
 use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::fmt::rfc2822::DateTimeParser;
 use wrs_storage::protocol::Wait;
 
 use super::duration_field::{DELAY, DELAY_MS_MAX};
@@ -15,9 +17,12 @@ fn parse_time(given: &str) -> Result<u64, Problem> {
     if let Some((start, offset)) = time.rsplit_once(' ').filter(|(start, _)| start.contains(':')) {
         time = format!("{}{}{offset}", start.trim_end(), if offset.starts_with(['+', '-', 'Z']) { "" } else { "+" });
     }
-    let time: Timestamp = time.parse().map_err(|_| {
+    let time = time.parse::<Timestamp>().or_else(|_| DateTimeParser::new().parse_timestamp(text::value(given)));
+    let time = time.map_err(|_| {
+        let lacks_offset = text::value(given).parse::<DateTime>().is_ok();
+        let needed = if lacks_offset { "a time with an offset" } else { "a time in the format of RFC 3339" };
         malformed(format!(
-            "The option \"at\" is {:?}; it must be a time with an offset, such as \"2027-01-31T12:00:00Z\" or \
+            "The option \"at\" is {:?}; it must be {needed}, such as \"2027-01-31T12:00:00Z\" or \
              \"2027-01-31T13:00:00+01:00\".",
             shorten(text::value(given))
         ))
@@ -71,12 +76,22 @@ mod tests {
             "2027-01-15 09:00:00 +01:00",
             "2027-01-15 03:00:00-05:00",
             "2027-01-15T07:59:59.999001Z",
+            "Fri, 15 Jan 2027 08:00:00 GMT",
         ] {
             assert_eq!(parse_time(written), Ok(1_800_000_000_000), "{written}");
         }
         assert_eq!(parse_time("0001-01-01T00:00:00Z"), Ok(0));
         for written in ["2027-01-15T08:00:00", "2027-01-15 08:00", "2027-01-15", "1800000000000", "10m", "", "é: é"] {
             assert!(parse_time(written).is_err(), "{written}");
+        }
+    }
+
+    #[test]
+    fn only_a_time_without_an_offset_is_told_that_it_needs_one() {
+        let error_of = |written| format!("{:?}", parse_time(written).unwrap_err());
+        assert!(error_of("2027-01-15 08:00:00").contains("with an offset"));
+        for written in ["2027-01-15 08:00:00 +0000 UTC", "2027-01-15 08:00:00 UTC"] {
+            assert!(error_of(written).contains("RFC 3339"), "{written}");
         }
     }
 }

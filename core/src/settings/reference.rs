@@ -35,7 +35,9 @@ pub(super) fn refuse(secret: &str) -> Result<(), String> {
 /// Like [`refuse`], for the `[user:]password` of a URL.
 pub(super) fn refuse_password(credentials: &str) -> Result<(), String> {
     let password = credentials.split_once(':').map_or(credentials, |(_, password)| password);
-    refuse(credentials).and(refuse(password)).map_err(|why| format!("has a password that {why}"))
+    refuse(credentials).and(refuse(password)).map_err(|why| {
+        format!("has a password that {why}; if it is the password, percent-encode its symbols, such as %24 for $")
+    })
 }
 
 fn is_reference(text: &str) -> bool {
@@ -98,6 +100,12 @@ mod tests {
         ] {
             assert!(refuse(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn a_password_that_looks_like_a_variable_can_be_encoded() {
+        assert!(refuse_password(":$uper_Secret1").unwrap_err().contains("%24"));
+        assert_eq!(refuse_password(":%24uper_Secret1"), Ok(()));
     }
 
     #[test]

@@ -47,7 +47,9 @@ pub(super) fn parse(kind: Kind, payload: &[u8]) -> Result<Operation, &'static st
     let fields: Fields = serde_json::from_slice(payload).map_err(|_| NOT_A_COMMAND)?;
     let wait =
         wait::in_fields(fields.delay.map(RawValue::get), fields.at.map(RawValue::get)).map_err(|_| match fields.at {
-            Some(_) => r#""at" must be a time with an offset, such as "2027-01-31T12:00:00Z", and excludes "delay""#,
+            Some(_) => {
+                r#""at" must be an RFC 3339 time with an offset, such as "2027-01-31T12:00:00Z", and excludes "delay""#
+            }
             None => r#""delay" must be a duration from 0 to "366d" with a unit, such as "600s" or "600ms""#,
         });
     if fields.release.is_none() && fields.pause.is_some() {
