@@ -15,8 +15,9 @@ use crate::stdio::Output;
 
 /// The template ends with the namespace `jobs`.
 const TEMPLATE: &str = include_str!("init.toml");
-/// For `wrs test-server`. It has the default `attempts`, because a test may wait for a dead letter.
-pub(crate) const TEST_TEMPLATE: &str = concat!(include_str!("init.toml"), "queue = { keep = \"1d\" }\n");
+/// For `wrs test-server`. It has the default `attempts`, because a test may wait for a dead letter, and allows `segment`.
+pub(crate) const TEST_TEMPLATE: &str =
+    concat!("escapes = true\n", include_str!("init.toml"), "queue = { keep = \"1d\" }\n");
 /// Follows the template.
 const JOB_SETTINGS: &str = "\
 # The wait after a failed attempt doubles from 1 second to 15 minutes, so 25 attempts outlast an outage of almost 4 hours.

@@ -11,6 +11,7 @@ from support import (
     PATIENCE,
     eventually,
 )
+from wrs_client import Relay, RelayError
 from wrs_client.testing import Server
 
 # The forked child lives until the test closes its input. Nothing refers to the server, so it must also survive a collection.
@@ -47,3 +48,24 @@ def test_the_variables_of_a_namespace_are_expanded(
         for text in ("first", "second"):
             server.relay.publish("room:1", text)
         assert [message.data for message in server.relay.history("room:1")] == ["second"]
+
+
+def test_it_refuses_the_names_that_a_node_with_the_file_refuses(binary, tmp_path, monkeypatch):
+    monkeypatch.setenv("WRS_BIN", binary)
+    config = tmp_path / "wrs.toml"
+    config.write_text("""
+jwt-user = "oid"
+[namespaces.user]
+pattern = "pub-sub"
+allow = [{ channels = "user:{oid}", may = ["send"] }, { channels = "user:public:*", may = ["send"] }]
+""")
+    with Server(config) as server:
+        for _ in range(2):
+            ada = Relay(server.url, server.token("login-7", claims={"oid": "ada"}))
+            ada.publish("user:ada", "x")
+            with pytest.raises(RelayError, match="escapes are off"):
+                ada.publish("user:public:jos!C3!A9", "x")
+            with pytest.raises(RelayError, match="oid") as refusal:
+                Relay(server.url, server.token("ada")).publish("user:public:1", "x")
+            assert refusal.value.status == 401
+            server.restart()

@@ -47,7 +47,7 @@ pub fn load_with_errors(
     Ok((Options::split(invocation), errors))
 }
 
-/// Like [`Options::load`], for `wrs test-server`. It takes only the namespaces and size limits from the file, and no setting from `env`.
+/// Like [`Options::load`], for `wrs test-server`. It takes only the namespaces and the rules for sizes, names and claims from the file, and no setting from `env`.
 ///
 /// # Errors
 /// A flag is invalid, or the file is unreadable or invalid.
@@ -65,9 +65,9 @@ pub fn is_test_server(options: &Options) -> bool {
     options.config.is_test_server
 }
 
-/// Returns the size limits that are set, as lines of a configuration file.
-pub fn size_limits_toml(options: &Options) -> String {
-    options.sources.size_limits_toml()
+/// Returns the settings that a test server has taken, apart from the namespaces, as lines of a configuration file.
+pub fn test_settings_toml(options: &Options) -> String {
+    options.sources.test_settings_toml()
 }
 
 /// Returns the namespaces as JSON, once [`prepare`](crate::access::prepare) has loaded them.

@@ -25,7 +25,7 @@ pub(super) const SYNONYMS: [(&str, &str); 5] =
 pub(super) enum Scope {
     #[default]
     All,
-    /// The namespaces and size limits. The other values are not expanded or checked, so their variables and files need not exist.
+    /// The namespaces, and the rules for sizes, names and claims. The other values are not expanded or checked, so their variables and files need not exist.
     TestServer,
 }
 
@@ -71,7 +71,7 @@ pub(super) fn parse(
             report(None, format!("{file}:{line}: a configuration file cannot include another one"));
             continue;
         }
-        if scope == Scope::TestServer && row.name != table::NAMESPACES && !table::is_size_limit(row) {
+        if scope == Scope::TestServer && row.name != table::NAMESPACES && !table::applies_to_tests(row) {
             continue;
         }
         let setting = |row: &Variable| row.file_of.unwrap_or(row.name);
@@ -87,8 +87,8 @@ pub(super) fn parse(
         for (offset, why) in &unexpanded {
             let error = format!("{file}:{}: {key}: {why}", index.line(*offset));
             // The variable may be set only in production.
-            if scope == Scope::TestServer && table::is_size_limit(row) {
-                warnings.push(format!("{error}. The test server uses the default limit."));
+            if scope == Scope::TestServer && table::applies_to_tests(row) {
+                warnings.push(format!("{error}. The test server uses the default."));
             } else {
                 report(Some(row), error);
             }

@@ -116,7 +116,7 @@ pub(crate) fn load_with_errors(
     Ok(Invocation { command, config, sources, warnings })
 }
 
-/// Like [`load`], for `wrs test-server`. All settings come from `flags`, except for the namespaces and size limits of the
+/// Like [`load`], for `wrs test-server`. All settings come from `flags`, except for those that it takes from the
 /// configuration file. The environment is used only to expand those.
 pub(crate) fn load_test_server(
     flags: Vec<String>,
@@ -306,6 +306,9 @@ fn read_flag(arg: &str) -> Result<(&'static Variable, Option<String>), ConfigErr
     Err(ConfigError::UnknownFlag { flag: shorten(shown), meant })
 }
 
+/// The variables of the test servers, which are no settings.
+const TEST_VARIABLES: [&str; 4] = ["WRS_BIN", "WRS_TEST_API_TOKEN", "WRS_TEST_JWT_SECRET", "WRS_TEST_AUTHORIZE_SECRET"];
+
 /// The texts of the environment; what begins with `WRS_` and is no variable is a warning.
 fn read_env(env: &Environment, warnings: &mut Vec<String>) -> Result<Texts, ConfigError> {
     // Sorted, so that warnings come in one order whatever the environment's.
@@ -328,6 +331,7 @@ fn read_env(env: &Environment, warnings: &mut Vec<String>) -> Result<Texts, Conf
                     }
                     Some(_) => {}
                 },
+                (None, _) if TEST_VARIABLES.contains(&name.as_str()) => {}
                 (None, _) if value.is_empty() || is_service_link(name, &value.to_string_lossy()) => {}
                 (None, _) => warnings.push(unknown_variable(name)),
             }

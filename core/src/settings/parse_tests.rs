@@ -412,6 +412,7 @@ fn an_unknown_flag_or_command_is_refused_with_a_hint() {
 #[test]
 fn an_unknown_variable_is_a_warning_with_a_hint() {
     assert_eq!(warnings(&[("WRS_API_PROT", "1")]), [r#"unknown variable "WRS_API_PROT"; did you mean WRS_API_PORT?"#]);
+    assert!(warnings(&[("WRS_BIN", "/usr/bin/wrs"), ("WRS_TEST_API_TOKEN", "x")]).is_empty());
     assert_eq!(warnings(&[("WRS_FROBNICATE", "1"), ("PATH", "/bin")]), [r#"unknown variable "WRS_FROBNICATE""#]);
 }
 

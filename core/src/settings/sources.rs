@@ -304,10 +304,10 @@ impl Sources {
             .collect()
     }
 
-    /// The size limits that are set, as lines of a configuration file.
-    pub(crate) fn size_limits_toml(&self) -> String {
-        let line = |row: &Variable| Some(format!("{} = '{}'\n", row.key(), self.text(row)?));
-        table::rows().filter(|row| table::is_size_limit(row)).filter_map(line).collect()
+    /// The settings that a test server has taken, apart from the namespaces, as lines of a configuration file.
+    pub(crate) fn test_settings_toml(&self) -> String {
+        let line = |row: &Variable| Some(format!("{} = {}\n", row.key(), serde_json::Value::from(self.text(row)?)));
+        table::rows().filter(|row| table::applies_to_tests(row)).filter_map(line).collect()
     }
 
     /// The value of a setting as it was written. It may be a secret.

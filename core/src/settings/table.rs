@@ -14,10 +14,11 @@ pub(super) const CONFIG: &str = "WRS_CONFIG";
 pub(super) const NAMESPACES: &str = "WRS_NAMESPACES";
 pub(super) const SCHEDULES: &str = "WRS_SCHEDULES";
 
-/// Whether a row limits a size or the subscriptions of a connection. A test server takes these, to accept what production accepts.
-pub(super) fn is_size_limit(row: &Variable) -> bool {
-    let is_size = row.placeholder == "BYTES" || row.name == "WRS_MAX_SUBSCRIPTIONS";
-    is_size && LIMITS.iter().any(|limit| limit.name == row.name)
+/// Whether a row decides which sizes, names and claims are valid. A test server takes these, to accept what production accepts.
+pub(super) fn applies_to_tests(row: &Variable) -> bool {
+    const OTHERS: [&str; 5] =
+        ["WRS_MAX_SUBSCRIPTIONS", "WRS_ESCAPES", "WRS_JWT_USER", "WRS_JWT_INFO", "WRS_JWT_MAX_TTL"];
+    OTHERS.contains(&row.name) || (row.placeholder == "BYTES" && LIMITS.iter().any(|limit| limit.name == row.name))
 }
 
 /// Flags that are still accepted for the flag beside them, because names are compared without case and hyphens.

@@ -135,7 +135,7 @@ pub mod peer_message;
 pub mod settings {
     pub use crate::config::file::{
         Reloaded, config_file, describe, explain, is_test_server, load_test_server, load_with_errors,
-        namespace_warnings, namespaces_json, preview_schedules, reload, size_limits_toml,
+        namespace_warnings, namespaces_json, preview_schedules, reload, test_settings_toml,
     };
     pub use crate::settings::help::settings_help;
     pub use crate::settings::listing::aliases;

@@ -88,9 +88,9 @@ impl TestDirectory {
     }
 
     /// Saves what a restart needs. With this copy of the settings, it depends on neither the original file nor its variables.
-    pub(super) fn save(&self, port: u16, namespaces_json: &str, limits_toml: &str) -> io::Result<()> {
+    pub(super) fn save(&self, port: u16, namespaces_json: &str, settings_toml: &str) -> io::Result<()> {
         self.replace(NAMESPACES_FILE, namespaces_json.as_bytes())?;
-        self.replace(CONFIG_FILE, format!("namespaces = \"{NAMESPACES_FILE}\"\n{limits_toml}").as_bytes())?;
+        self.replace(CONFIG_FILE, format!("namespaces = \"{NAMESPACES_FILE}\"\n{settings_toml}").as_bytes())?;
         self.replace(STATE_FILE, &serde_json::to_vec(&TestDirectory { port, ..self.clone() })?)
     }
 

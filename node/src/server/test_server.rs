@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use wrs_client::TestServerRequest;
 use wrs_core::config::{HostFacts, Options, Parsed};
-use wrs_core::unstable::settings::{load_test_server, namespaces_json, size_limits_toml};
+use wrs_core::unstable::settings::{load_test_server, namespaces_json, test_settings_toml};
 
 use crate::process::failure::Failure;
 use crate::process::output;
@@ -27,7 +27,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const READY_INTERVAL: Duration = Duration::from_millis(10);
 const READY_BYTES_MAX: usize = 1 << 10;
 /// The drain is short, because the clients have usually ended with the parent.
-const FIXED_FLAGS: [&str; 4] = ["--shards=1", "--escapes=true", "--auth-resources=manage", "--drain-timeout=1s"];
+const FIXED_FLAGS: [&str; 3] = ["--shards=1", "--auth-resources=manage", "--drain-timeout=1s"];
 
 /// What the other threads report. Each event occurs at most once.
 enum Progress {
@@ -89,13 +89,13 @@ impl<'a> TestServer<'a> {
     /// Arranges for the threads to start with the node. Until then, another process may own the directory.
     pub(super) fn supervise(&self, options: &Options) {
         let namespaces = namespaces_json(options).unwrap_or("{}").to_owned();
-        let limits = size_limits_toml(options);
+        let settings = test_settings_toml(options);
         let directory = self.directory.clone();
         let reporter = self.reporter.clone();
         observer::register(move |port, mesh| {
             let supervisor =
                 Supervisor { directory: directory.clone(), mesh: mesh.clone(), reporter: reporter.clone() };
-            if let Err(failure) = supervisor.start(port, &namespaces, &limits) {
+            if let Err(failure) = supervisor.start(port, &namespaces, &settings) {
                 supervisor.stop(Progress::Failed(failure));
             }
         });
@@ -134,9 +134,9 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    fn start(&self, port: u16, namespaces: &str, limits: &str) -> Result<(), Failure> {
+    fn start(&self, port: u16, namespaces: &str, settings: &str) -> Result<(), Failure> {
         let path = self.directory.path().display();
-        self.directory.save(port, namespaces, limits).map_err(Failure::cannot(format!("cannot write to {path}")))?;
+        self.directory.save(port, namespaces, settings).map_err(Failure::cannot(format!("cannot write to {path}")))?;
         self.spawn("test-input", |supervisor| {
             // A read error also means that the parent is gone.
             let _ = io::copy(&mut io::stdin(), &mut io::sink());

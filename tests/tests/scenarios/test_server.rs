@@ -14,6 +14,7 @@ auth-token-file = "missing"
 engine = "${UNSET_ENGINE}"
 max-storage = "${UNSET_STORAGE}"
 max-message-size = "${WRS_LOG_SIZE}MiB"
+escapes = true
 
 [namespaces]
 chat = { pattern = "pub-sub", shared = true }
@@ -74,7 +75,7 @@ impl TestServer {
 }
 
 #[test]
-fn it_takes_only_namespaces_and_size_limits_and_restarts_from_its_directory() {
+fn it_takes_only_the_rules_of_its_file_and_restarts_from_its_directory() {
     scenario(|runtime| {
         let project = Scratch::new();
         let temporary = Scratch::new();
@@ -108,7 +109,7 @@ fn it_takes_only_namespaces_and_size_limits_and_restarts_from_its_directory() {
         let restarted = TestServer::start(&mut command(runtime, &temporary, &["--dir", &directory]));
         assert_eq!(restarted.printed, first.printed);
         assert_eq!(restarted.history("log:1"), json!(["b", "c"]));
-        assert!(restarted.request("POST", "/channels/chat:2/messages", "a").status < 300);
+        assert!(restarted.request("POST", "/channels/chat:jos!C3!A9/messages", "a").status < 300);
         assert!(restarted.request("POST", "/channels/news:1/messages", &large).status < 300);
 
         assert!(restarted.close().contains("listening on"));
