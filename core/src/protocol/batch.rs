@@ -6,7 +6,8 @@
 //! at once, and its receipt precedes the deliveries.
 //!
 //! Each pair can need a *copy* of its message, which counts as memory in transit until a store or a peer has taken it. A request is charged in
-//! advance for copies up to the size of its body, or of a small message. With more, each step waits until there is room, oldest request first.
+//! advance for copies up to the size of its body, or of a small message. With more, each step waits until there is room. The requests take turns, so
+//! that a short one does not wait for the whole of the long ones.
 
 mod gathered;
 mod order;
@@ -14,7 +15,6 @@ mod request;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ::http::StatusCode;
@@ -85,8 +85,8 @@ pub(super) struct Batches {
     requests: SerialMap<Key, (Key, Purpose)>,
     /// The responses for single pairs.
     receipts: Receipts,
-    /// The batches whose next step waits for room. They have no task meanwhile.
-    waiting: BTreeSet<Key>,
+    /// The batches whose next step waits for room, in the order of their turns. They have no task meanwhile.
+    waiting: Vec<Key>,
     room_timer: Option<Time>,
 }
 
@@ -142,8 +142,8 @@ impl Batches {
     fn step(&mut self, io: &mut Io, key: Key) -> Option<usize> {
         let batch = self.batches.get_mut(&key)?;
         if batch.exceeds_charge() {
-            if self.waiting.first().is_some_and(|older| *older < key) || !has_room_for_copies(io) {
-                self.waiting.insert(key);
+            if !self.waiting.is_empty() || !has_room_for_copies(io) {
+                self.waiting.push(key);
                 self.check_room_later(io);
                 return None;
             }
@@ -204,8 +204,8 @@ impl Batches {
 
     fn remove(&mut self, io: &mut Io, key: Key) -> Option<Box<Batch>> {
         let batch = self.batches.remove(&key)?;
-        self.waiting.remove(&key);
         if !batch.is_done() {
+            self.waiting.retain(|other| *other != key);
             let own = self.requests.iter().filter(|(_, (batch, _))| *batch == key);
             for request in own.map(|(request, _)| request).collect::<Vec<_>>() {
                 if let Some((_, Purpose::Multicast(..))) = self.requests.remove(&request) {

@@ -82,6 +82,21 @@ fn small_batches_do_not_wait_behind_large_ones() {
 }
 
 #[test]
+fn a_batch_of_one_step_takes_its_turn_before_older_ones_of_two_have_ended() {
+    let mut app = start(&SETTINGS);
+    app.node.holds_storage = true;
+    let mut long = send_batches(&mut app, "disk");
+    let short = app.send("POST", "/messages", API_TOKEN, "", &batch("memory", 16 << 10));
+    app.node.holds_storage = false;
+    let response = (0..200).find_map(|_| {
+        long.retain(|conn| app.node.response(*conn).is_none());
+        app.node.advance(TICK);
+        app.node.response(short)
+    });
+    assert!(failed(response) == 0 && long.len() > REQUESTS / 2, "{}", long.len());
+}
+
+#[test]
 fn a_batch_that_gets_no_room_in_time_has_503_for_each_message() {
     let mut app = start(&SETTINGS);
     app.node.holds_messages = true;
