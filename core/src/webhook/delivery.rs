@@ -77,8 +77,8 @@ enum Stage {
     Gathering(Time, u64),
     /// The offset is being replicated.
     Replicating,
-    /// A request is in flight.
-    Calling,
+    /// A request has been in flight since this time.
+    Calling(Time),
     /// Waiting to retry at this time.
     Waiting(Time),
     /// The webhook is being deleted or disabled.
@@ -148,7 +148,12 @@ impl Delivery {
 
     /// Returns whether a request is in flight.
     pub(crate) fn is_calling(&self) -> bool {
-        self.stage == Stage::Calling
+        matches!(self.stage, Stage::Calling(_))
+    }
+
+    /// Returns how long the request that is in flight has had no response.
+    pub(crate) fn silence(&self, now: Time) -> Duration {
+        if let Stage::Calling(since) = self.stage { now.since(since) } else { Duration::ZERO }
     }
 
     /// Returns the time of the next retry, if one is scheduled.
@@ -167,7 +172,7 @@ impl Delivery {
             Stage::Idle => true,
             Stage::Gathering(until, full) => until <= now || last >= full,
             Stage::Waiting(until) => until <= now,
-            Stage::Replicating | Stage::Calling | Stage::Ending => false,
+            Stage::Replicating | Stage::Calling(_) | Stage::Ending => false,
         }
     }
 
@@ -176,7 +181,7 @@ impl Delivery {
     pub(crate) fn next_step(&mut self, now: Time, hook: &Hook, ahead: &Ahead) -> Step {
         match self.stage {
             _ if hook.is_disabled => return Step::Rest(None),
-            Stage::Replicating | Stage::Calling | Stage::Ending => return Step::Rest(None),
+            Stage::Replicating | Stage::Calling(_) | Stage::Ending => return Step::Rest(None),
             Stage::Waiting(until) if until > now => return Step::Rest(Some(until)),
             Stage::Idle | Stage::Gathering(..) | Stage::Waiting(_) => {}
         }
@@ -187,7 +192,7 @@ impl Delivery {
         });
         match planned.map_or_else(|| self.plan(now, hook, ahead), Ok) {
             Ok(range) if self.is_replicated && self.consumer_offset.next == Some(range) => {
-                self.stage = Stage::Calling;
+                self.stage = Stage::Calling(now);
                 return Step::Call(range);
             }
             Ok(range) => self.consumer_offset.next = Some(range),

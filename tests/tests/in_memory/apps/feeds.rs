@@ -271,6 +271,27 @@ fn a_stop_sends_the_incomplete_batch_of_a_webhook_but_does_not_retry_it() {
     }
 }
 
+#[test]
+fn a_stop_waits_two_seconds_for_each_response_of_a_webhook() {
+    let mut app = start(json!({"history": true}), &[]);
+    publish(&mut app, "room:a", "before");
+    app.manage("POST", "/channels/room:a/hooks", r#"{"url":"https://receiver.example/","verify":false}"#);
+    for text in ["slow", "slow", "hangs"] {
+        publish(&mut app, "room:a", text);
+    }
+    app.node.drain();
+    for responds in [true, true, false] {
+        app.node.run_for(Duration::from_millis(1_500));
+        let call = app.node.calls.pop_front().unwrap();
+        assert_eq!(app.node.stopped, 1);
+        if responds {
+            app.node.respond(&call, status(200));
+        }
+    }
+    app.node.run_for(SECOND);
+    assert_eq!(app.node.stopped, 2);
+}
+
 /// Accepts the requests of a raw webhook while Ada joins `room:a`. Returns their bodies, each with only the name of its source.
 fn raw_bodies_of_a_join(app: &mut App, mut hook: Value) -> Vec<Value> {
     hook["url"] = "https://receiver.example/".into();

@@ -291,12 +291,14 @@ impl Webhooks {
     }
 
     /// Sends the incomplete batches of histories in memory, because their last node stops. Returns whether a webhook has yet to
-    /// deliver such messages. One that is failing does not count.
+    /// deliver such messages. One that is failing or silent does not count, because the node serves nobody meanwhile.
     pub(in crate::broker) fn flush(&mut self, bus: &mut Bus, store: &mut HistoryStore) -> bool {
+        const SILENCE_MAX: Duration = Duration::from_secs(2);
         let (mut is_behind, mut gathering) = (false, Vec::new());
         for (webhook @ (channel, _), delivery) in self.deliveries.iter_mut() {
             let has_messages = delivery.lag > 0 || delivery.is_calling();
-            if has_messages && !delivery.is_failing() && store::ends_with_nodes(bus, *channel) {
+            let responds = !delivery.is_failing() && delivery.silence(bus.now) < SILENCE_MAX;
+            if has_messages && responds && store::ends_with_nodes(bus, *channel) {
                 is_behind = true;
                 gathering.extend(delivery.stop_gathering(bus.now).then_some(*webhook));
             }
