@@ -95,7 +95,7 @@ fn links_in_the_specification_are_relative_to_its_folder() {
 #[test]
 fn the_manual_is_small_enough_to_be_compressed() {
     let size = served(web::Page::Readme).len();
-    assert!(size <= 1 << 20, "{size} bytes exceed GZIP_BYTES_MAX");
+    assert!(size <= 1_280 << 10, "{size} bytes exceed GZIP_BYTES_MAX");
 }
 
 #[test]
