@@ -40,6 +40,9 @@ impl Broker {
     /// Proposes a change that keeps a channel from expiring, and keeps the channel until every node has applied it. The channel must not
     /// be [fenced](Broker::is_fenced). `Notification::Changed` follows.
     pub(crate) fn propose_keeping(&mut self, cx: &mut Cx, tag: Tag, channel: ChannelId, command: Command) {
+        if store::outlives_entry(self.catalogue(), channel) {
+            return self.propose(cx, tag, command, None);
+        }
         let bus = &mut self.shared.bus(cx);
         let key = Key::of(bus.next_client());
         usage::record(bus, channel);
