@@ -48,7 +48,7 @@ const OPTIONS = {
   stream: { task: optional(toTask), interval: seconds, lastAttempt: flag },
   closeStream: { error: json },
   history: { since: toId },
-  follow: { since: toId, stop: signal },
+  follow: { since: optional(toId), stop: signal },
   createFeed: { events: toList },
   followFeed: { since: toId, stop: signal },
   recheck: { user: id, channel: text },

@@ -31,9 +31,11 @@ export function signToken(secret, user, options = {}) {
       'The claim wrs is empty. To grant nothing, pass receive: []. To apply the rules, leave it out.',
     );
   }
+  // A rule such as `if = { sub = 1 }` matches only a number.
+  const sub = Number.isSafeInteger(user) ? user : toId('user', user);
   const parts = [
     { alg: 'HS256', typ: 'JWT' },
-    { sub: toId('user', user), iat: now, exp: now + Math.round(ttl), ...claims, ...own },
+    { sub, iat: now, exp: now + Math.round(ttl), ...claims, ...own },
   ];
   const signed = parts.map((part) => Buffer.from(toJson(part)).toString('base64url')).join('.');
   return `${signed}.${createHmac('sha256', secret).update(signed).digest('base64url')}`;

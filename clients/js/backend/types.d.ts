@@ -331,7 +331,7 @@ export type RetryDelay = Duration | null;
 
 /** Throw it in a handler to fail the attempt. `delay` or `at` replaces the backoff, and `dead` makes the task a dead letter. */
 export class Nack extends Error {
-  constructor(error?: string | Error, options?: { delay?: RetryDelay; at?: DueTime; dead?: boolean });
+  constructor(error?: unknown, options?: { delay?: RetryDelay; at?: DueTime; dead?: boolean });
 }
 
 /**

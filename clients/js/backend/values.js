@@ -96,13 +96,6 @@ export function toText(name, value) {
   throw refusal(name, 'a string', value);
 }
 
-/** @param {string} name @param {unknown} value */
-export function toErrorText(name, value) {
-  if (typeof value === 'string') return value;
-  if (value instanceof Error || types.isNativeError(value)) return String(value);
-  throw refusal(name, 'a string or an Error', value);
-}
-
 /** Whether it is a collection of single values, such as an array or a `Set`. @param {any} value @returns {value is Iterable<unknown>} */
 export const isList = (value) =>
   typeof value === 'object' && Boolean(value?.[Symbol.iterator]) && !types.isMap(value) && !ArrayBuffer.isView(value);

@@ -17,7 +17,7 @@ import { SECONDS_MAX, isTooLate, retryDelay } from './retry-delay.js';
 import { prepareForcedExit } from './signals.js';
 import { Slots } from './slots.js';
 import { tracer } from './tracing.js';
-import { isPlainObject, optional, toErrorText, toFields } from './values.js';
+import { isPlainObject, refusal, toFields } from './values.js';
 
 /** @import { Http } from './http.js' */
 /** @import { Leased, Outcome } from './slots.js' */
@@ -39,10 +39,11 @@ export class Nack extends Error {
   name = 'Nack';
   [ACTION] = 'nack';
 
-  /** @param {unknown} [error] @param {unknown} options */
-  constructor(error, options = {}) {
-    super(optional(toErrorText)('error', error));
-    const { delay, at, dead = false } = readOptions('new Nack', options);
+  /** @param {unknown} [error] @param {unknown} [options] */
+  constructor(error, options) {
+    if (isPlainObject(error) && options === undefined) throw refusal('error', 'given before the options', error);
+    super(isPlainObject(error) ? inspect(error) : String(error ?? ''));
+    const { delay, at, dead = false } = readOptions('new Nack', options === undefined ? {} : options);
     this.delay = delay;
     this.at = at;
     this.dead = dead;

@@ -167,7 +167,7 @@ async function effectOf(call, parameters) {
     Release: (...given) => reportOf(() => new Release(...given)),
     signToken: (...given) => {
       const { iat, exp, ...claims } = JSON.parse(Buffer.from(signToken(...given).split('.')[1], 'base64url'));
-      return { ...claims, ttl: exp - iat };
+      return { ...claims, sub: String(claims.sub), ttl: exp - iat };
     },
     grant: (...given) => authorizeRequest().grant(...given),
     segment: (id) => decodeURIComponent(segment(id).replaceAll('!', '%')),
@@ -292,4 +292,15 @@ describe('with a server', { timeout: PATIENCE_MS }, () => {
     assert.deepEqual((await relay.history(room))[0].json(), rule);
     await assert.rejects(relay.publish(room, { id: 1, then() {} }), TypeError);
   });
+});
+
+test('any value but its options can describe the failure of a Nack', () => {
+  const errors = [404, { error: 'gone' }, new RangeError('gone'), null];
+  const messages = errors.map((error) => new Nack(error, { dead: true }).message);
+  assert.deepEqual(messages, ['404', "{ error: 'gone' }", 'RangeError: gone', '']);
+  assert.throws(() => new Nack({ dead: true }), /error must be given before the options/);
+});
+
+test('an integer stays a number in a token', () => {
+  assert.equal(JSON.parse(Buffer.from(signToken('secret', 1).split('.')[1], 'base64url')).sub, 1);
 });

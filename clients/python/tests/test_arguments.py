@@ -156,7 +156,7 @@ def effect_of(caplog, monkeypatch):
             return report_of(lambda: OTHERS[call](**arguments), caplog)
         if call == "sign_token":
             claims = jwt.decode(sign_token(**arguments), options={"verify_signature": False})
-            return claims.pop("exp") - claims.pop("iat"), claims
+            return claims.pop("exp") - claims.pop("iat"), claims | {"sub": str(claims["sub"])}
         if call == "segment":
             return unquote(segment(**arguments).replace("!", "%"))
         if call == "grant":
@@ -259,3 +259,13 @@ def test_the_durations_that_stay_in_the_client_take_effect(wrs, kind):
 def test_the_settings_of_a_feed_take_a_timedelta(effect_of):
     effect = effect_of(Relay, "create_feed", timeout=timedelta(hours=1), history={"ttl": timedelta(seconds=2)})
     assert ("3600000ms" in effect, "2000ms" in effect) == (True, True)
+
+
+def test_an_integer_stays_a_number_in_a_token():
+    assert jwt.decode(sign_token("s" * 32, 1), options={"verify_signature": False})["sub"] == 1
+
+
+@pytest.mark.parametrize("error", [404, b"gone", {"error": "gone"}, KeyError("gone")], ids=repr)
+def test_any_value_can_describe_a_failure(error, caplog):
+    outcome = report_of(lambda: Nack(error, dead=True), caplog)
+    assert outcome.dead and outcome.error == str(error)

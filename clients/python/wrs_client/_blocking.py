@@ -186,7 +186,7 @@ class Relay:
         """
         return Stream(self._http, channel, task, interval, last_attempt)
 
-    def follow(self, channel: str, *, since: str | int = "now") -> Subscription:
+    def follow(self, channel: str, *, since: str | int | None = "now") -> Subscription:
         """Yields the events of a channel or a wildcard. After a lost connection, it resumes or reports a gap."""
         return Subscription(Follower(self._http, channel, since))
 

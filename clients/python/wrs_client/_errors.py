@@ -3,7 +3,7 @@
 from typing import Literal
 
 from ._events import TaskInfo
-from ._values import Duration, Time, due_time, is_number, optional, to_error, to_flag, to_seconds
+from ._values import Duration, Time, due_time, is_number, optional, to_flag, to_seconds
 
 NoResultReason = Literal["dead", "cancelled", "replaced", "missing", "omitted"]
 RetryDelay = Duration | None
@@ -77,9 +77,9 @@ class Nack(Exception):
     at: Time | None = None
 
     def __init__(
-        self, error: str | BaseException = "", *, delay: RetryDelay = None, at: Time | None = None, dead: bool = False
+        self, error: object = "", *, delay: RetryDelay = None, at: Time | None = None, dead: bool = False
     ) -> None:
-        super().__init__("" if error is None else to_error("error", error))
+        super().__init__("" if error is None else error)
         self.delay = _checked(delay)
         self.at = due_time(at, delay)
         self.dead = bool(optional(to_flag, "dead", dead))

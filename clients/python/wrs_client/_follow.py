@@ -24,10 +24,10 @@ STREAM_CLOSED = 4410
 class Follower:
     """One subscription. With `resync`, it adds such an event at the start and after every gap in the channel itself."""
 
-    def __init__(self, http: Http, channel: str, since: str | int, *, resync: bool = False) -> None:
+    def __init__(self, http: Http, channel: str, since: str | int | None, *, resync: bool = False) -> None:
         self._http = http
         self._channel = check_segment(channel)
-        self._since = to_id("since", since)
+        self._since = "now" if since is None else to_id("since", since)
         self._resync = resync
         # A feed, which is read with `resync`, is always one channel.
         self._is_wildcard = not resync and "*" in channel
@@ -187,7 +187,7 @@ class FeedFollower(Follower):
     """A subscription to a feed, with the occupancy that its events describe."""
 
     def __init__(self, http: Http, name: str, since: str | int) -> None:
-        super().__init__(http, name, since, resync=True)
+        super().__init__(http, name, to_id("since", since), resync=True)
         self._occupancy: Occupancy = {}
         # The channels whose dictionary of users the application has not seen. Any other is copied before it is changed.
         self._unseen: set[str] = set()

@@ -112,7 +112,7 @@ class AsyncRelay(Client):
         """
         return AsyncStream(self._http, channel, task, interval, last_attempt)
 
-    def follow(self, channel: str, *, since: str | int = "now") -> AsyncSubscription:
+    def follow(self, channel: str, *, since: str | int | None = "now") -> AsyncSubscription:
         """Yields the events of a channel or a wildcard. After a lost connection, it resumes or reports a gap."""
         return AsyncSubscription(Follower(self._http, channel, since))
 

@@ -57,7 +57,8 @@ def sign_token(
         {"receive": optional(to_list, "receive", receive), "send": optional(to_list, "send", send), "info": info}
     )
     payload: dict[str, Any] = {
-        "sub": to_id("user", user),
+        # A rule such as `if = { sub = 1 }` matches only a number.
+        "sub": user if type(user) is int else to_id("user", user),
         "iat": now,
         "exp": now + round(to_finite_seconds("ttl", ttl)),
         **(optional(to_fields, "claims", claims) or {}),

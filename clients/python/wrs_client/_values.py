@@ -142,12 +142,6 @@ def to_text(name: str, value: object) -> str:
     raise refusal(name, "a string", value)
 
 
-def to_error(name: str, value: object) -> str | BaseException:
-    if isinstance(value, str | BaseException):
-        return value
-    raise refusal(name, "a string or an exception", value)
-
-
 def is_list(value: object) -> TypeIs[Iterable[object]]:
     """Whether it is a collection of single values, such as a list or a set."""
     return not isinstance(value, str | bytes | bytearray | Mapping) and isinstance(value, Iterable)
