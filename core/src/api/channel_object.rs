@@ -221,6 +221,7 @@ impl ChannelObject<'_> {
             storage,
             revision: _,
             is_customized: _,
+            chosen: _,
             conversion: _,
             creator: _,
             feed,

@@ -4,7 +4,7 @@
 
 /// The conversion of a channel to a durable one with its history (`Command::Convert` and `Operation::Import`).
 pub(crate) const COPYING_SINCE: u8 = 14;
-/// A channel that does not expire, because a request has changed its settings (`Properties::is_customized`).
+/// What a request has changed in a channel's settings (`Properties::is_customized` and `Properties::chosen`).
 pub(crate) const CUSTOMIZED_SINCE: u8 = 14;
 /// A retry on a channel without a history reserves its key on the other nodes (`KeyMessage`).
 pub(crate) const KEY_RESERVATIONS_SINCE: u8 = 14;

@@ -390,9 +390,10 @@ pub(super) mod tests {
 
     use super::*;
     use crate::base::id::NodeId;
+    use crate::model::channel::Conversion;
     use crate::model::channel::Properties;
     use crate::model::channel::{Channel, QueueFeatures, QueueSettings, Retention, Slow, Storage};
-    use crate::model::conversion::Conversion;
+    use crate::model::chosen::Chosen;
     use crate::model::members::Member;
     use crate::model::name::ChannelName;
     use crate::model::pattern::Pattern;
@@ -554,6 +555,11 @@ pub(super) mod tests {
                 id,
                 &with_history(),
                 Properties { is_customized: true, ..Properties::clone(&with_history()) }.into(),
+            ),
+            Command::update(
+                id,
+                &with_history(),
+                Properties { chosen: Chosen::TTL | Chosen::TIMEOUT, ..Properties::clone(&with_history()) }.into(),
             ),
             Command::Replace {
                 old: ChannelId::from_bits(9, 4),

@@ -43,10 +43,11 @@ use crate::base::id::{ChannelId, NodeSession};
 use crate::base::versions::{COPYING_SINCE, CUSTOMIZED_SINCE};
 use crate::model::catalogue::{Catalogue, Command};
 use crate::model::channel::{Channel, Properties};
+use crate::model::chosen::Chosen;
 use crate::model::members::Members;
 use crate::record::channel_codec::{
     base_version, put_attributes, put_channel, put_conversion, put_feed, put_revision, put_storage_settings,
-    read_attributes, read_channel, read_conversion, read_feed, read_revision, read_storage_settings,
+    read_attributes, read_channel, read_chosen, read_conversion, read_feed, read_revision, read_storage_settings,
 };
 use crate::record::fields::{Reader, put_count, put_member};
 use crate::record::versions::{
@@ -70,6 +71,7 @@ const PRESENCE_STATE: u8 = 0x40;
 const SHARED: u8 = 0x41;
 const CUSTOMIZED: u8 = 0x42;
 const CONVERSION: u8 = 0x43;
+const CHOSEN: u8 = 0x44;
 const FEED: u8 = 0x50;
 /// The options of a webhook of the preceding channel.
 const HOOK_OPTIONS: u8 = 0x60;
@@ -222,6 +224,7 @@ fn put_item(out: &mut BytesMut, id: ChannelId, channel: Option<&Channel>) {
         storage: _,
         revision,
         is_customized,
+        chosen,
         conversion,
         creator,
         feed,
@@ -255,6 +258,9 @@ fn put_item(out: &mut BytesMut, id: ChannelId, channel: Option<&Channel>) {
     if let Some(conversion) = conversion {
         out.put_u8(CONVERSION);
         put_conversion(out, *conversion);
+    }
+    if *chosen != Chosen::NONE {
+        out.put_slice(&[CHOSEN, chosen.bits()]);
     }
     if let Some(feed) = feed {
         out.put_u8(FEED);
@@ -376,6 +382,7 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
             CONVERSION if log_version >= COPYING_SINCE => {
                 channels.get_mut(&last?)?.conversion = Some(read_conversion(&mut reader)?);
             }
+            CHOSEN if log_version >= CUSTOMIZED_SINCE => channels.get_mut(&last?)?.chosen = read_chosen(&mut reader)?,
             FEED if log_version >= UPDATES_SINCE => read_feed(&mut reader, channels.get_mut(&last?)?)?,
             STORAGE if log_version >= STORAGE_SINCE => state.storage = storage_codec::read_state(&mut reader)?,
             TRAILER => break,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use wrs_storage::protocol::LeaseLimits;
 
-use super::conversion::Conversion;
+use super::chosen::Chosen;
 use super::feed::Feed;
 use super::name::ChannelName;
 use super::pattern::Pattern;
@@ -52,6 +52,15 @@ impl Slow {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         [Slow::Close, Slow::Skip].into_iter().find(|slow| slow.as_str().eq_ignore_ascii_case(text))
     }
+}
+
+/// How far a channel in memory is on its way to the disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Conversion {
+    /// Its history accepts no more messages.
+    Sealed,
+    /// It is sealed, and its history is being copied to this storage key. Each attempt has its own key.
+    Copying(NonZeroU64),
 }
 
 /// The limits of a history. The oldest messages are removed when any limit is exceeded.
@@ -218,6 +227,8 @@ pub(crate) struct Properties {
     pub(crate) revision: u32,
     /// Whether a request has changed its settings, which an expiry would undo. See [`Channel::can_be_kept`].
     pub(crate) is_customized: bool,
+    /// The limits that a `PATCH` has set, while the channel can be converted.
+    pub(crate) chosen: Chosen,
     /// `None` unless the channel is becoming durable.
     pub(crate) conversion: Option<Conversion>,
     /// A digest of the user who created it by first use, if its namespace limits the channels per user. For a channel from `PUT`, see
@@ -245,6 +256,7 @@ impl Properties {
             storage: None,
             revision: 0,
             is_customized: false,
+            chosen: Chosen::NONE,
             conversion: None,
             creator: None,
             feed: None,
@@ -288,8 +300,9 @@ impl Channel {
             shared,
             storage,
             revision: _,
-            // Only a channel with a name has these two.
+            // Only a channel with a name has these three.
             is_customized: _,
+            chosen: _,
             conversion: _,
             creator,
             feed,

@@ -1,26 +1,19 @@
-//! Converts existing in-memory channels when their namespace becomes durable: which ones qualify, the stages in the catalogue, and what
+//! Converts existing in-memory channels when their namespace becomes durable: which ones qualify, and what
 //! settings they then have. *First use* is the creation of a channel by a publish or subscribe to its name, with the namespace's settings.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use super::channel::{Channel, Properties, Retention, Storage};
+use super::channel::{Channel, Conversion, Properties, Retention, Storage};
+use super::chosen::Chosen;
 use super::pattern::Pattern;
 use super::settings::{PartialSettings, default_timeout_ms};
 
 // A channel from `PUT` has no creator, so that field records what the request has said about `durable`. Unlike a field of its own, this lets
-// the previous release read the channel. No user's digest has these values in practice.
-const ALLOWS_CONVERSION: NonZeroU64 = NonZeroU64::MIN;
-const STAYS_IN_MEMORY: NonZeroU64 = NonZeroU64::MIN.saturating_add(1);
-
-/// How far a channel in memory is on its way to the disk.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Conversion {
-    /// Its history accepts no more messages.
-    Sealed,
-    /// It is sealed, and its history is being copied to this storage key. Each attempt has its own key.
-    Copying(NonZeroU64),
-}
+// the previous release read the channel.
+const STAYS_IN_MEMORY: NonZeroU64 = NonZeroU64::MIN;
+/// The byte below this bit has the limits that the request has chosen.
+const ALLOWS_CONVERSION: u64 = 1 << 8;
 
 impl Channel {
     /// Whether it is a named `pub-sub` channel whose messages are at most in memory. A feed has positions in its sources, which are not
@@ -37,14 +30,20 @@ impl Channel {
                 (Some(_), _) => Some(STAYS_IN_MEMORY),
                 // A durable channel always has a history.
                 (None, Some(None)) => None,
-                (None, _) => Some(ALLOWS_CONVERSION),
+                (None, _) => NonZeroU64::new(ALLOWS_CONVERSION | u64::from(given.chosen_limits().bits())),
             };
         }
     }
 
     /// Whether it becomes durable together with its namespace, without a request.
     pub(crate) fn follows_durability(&self) -> bool {
-        self.can_be_converted() && (self.is_created_on_use() || self.creator == Some(ALLOWS_CONVERSION))
+        self.can_be_converted() && (self.is_created_on_use() || self.chosen_by_put().is_some())
+    }
+
+    /// `None` unless a `PUT` has created it and allows its conversion.
+    fn chosen_by_put(&self) -> Option<Chosen> {
+        let recorded = self.creator.filter(|_| !self.is_created_on_use())?.get();
+        Chosen::from_bits(u8::try_from(recorded ^ ALLOWS_CONVERSION).ok()?)
     }
 
     /// Whether `new` can be this channel at a later stage of its conversion.
@@ -62,28 +61,35 @@ impl Channel {
 
     /// The durable channel that this one becomes in a namespace [that converts](PartialSettings::converts). It has no storage key yet.
     pub(crate) fn converted(&self, namespace: &PartialSettings) -> Channel {
-        let in_namespace = |durable| {
-            let given =
-                PartialSettings { pattern: Some(Pattern::PubSub), durable: Some(durable), ..Default::default() };
-            given.complete(Some(namespace)).ok()
-        };
-        let wanted = in_namespace(true);
+        let given = PartialSettings { pattern: Some(Pattern::PubSub), ..PartialSettings::only_durable() };
+        let wanted = given.complete(Some(namespace)).ok();
         let properties = match &wanted {
             Some(wanted) if self.is_created_on_use() && self.revision == 0 => {
                 Properties { creator: self.creator, ..Properties::clone(wanted) }
             }
-            // The catalogue does not record which settings a request has chosen. Those that a default for memory explains get the
-            // durable one, so that they do not delete what the namespace now keeps.
+            // A limit that nobody has chosen for this channel must not delete what the namespace now keeps.
             _ => {
+                let chosen = match self.chosen_by_put() {
+                    Some(by_put) => self.chosen | by_put,
+                    None if self.is_created_on_use() => self.chosen,
+                    None => self.chosen | self.unlike_defaults(namespace),
+                };
                 let limits = wanted.as_ref().and_then(|wanted| wanted.history).unwrap_or_default();
-                let inherited = in_namespace(false).and_then(|channel| channel.history);
-                let default_timeouts =
-                    [self.history, inherited].map(|history| default_timeout_ms(Some(namespace), history));
-                let has_default_timeout = default_timeouts.contains(&self.timeout_ms);
+                let limit = |limit, own: u64, wanted| if chosen.contains(limit) { own } else { own.max(wanted) };
+                let history = self.history.map_or(limits, |own| Retention {
+                    size: limit(Chosen::SIZE, own.size, limits.size),
+                    ttl_ms: limit(Chosen::TTL, own.ttl_ms, limits.ttl_ms),
+                    bytes: limit(Chosen::BYTES, own.bytes, limits.bytes),
+                });
+                let timeout_ms = match chosen.contains(Chosen::TIMEOUT) {
+                    true => self.timeout_ms,
+                    false => self.timeout_ms.zip(namespace.timeout_ms.flatten()).map(|(own, wanted)| own.max(wanted)),
+                };
                 Properties {
                     storage: Some(Arc::new(Storage::default())),
-                    history: Some(self.history.map_or(limits, |own| chosen_or(own, inherited, limits))),
-                    timeout_ms: if has_default_timeout { namespace.timeout_ms.flatten() } else { self.timeout_ms },
+                    history: Some(history),
+                    timeout_ms,
+                    chosen: Chosen::NONE,
                     conversion: None,
                     ..Properties::clone(self)
                 }
@@ -91,15 +97,17 @@ impl Channel {
         };
         Channel { name: self.name.clone(), ..properties.into() }
     }
-}
 
-/// Takes each limit from `own` if neither the namespace nor the default explains it, and otherwise from `durable`.
-fn chosen_or(own: Retention, inherited: Option<Retention>, durable: Retention) -> Retention {
-    let limit = |of: fn(Retention) -> u64| {
-        let is_default = inherited.into_iter().chain([Retention::default()]).any(|default| of(default) == of(own));
-        if is_default { of(durable) } else { of(own) }
-    };
-    Retention { size: limit(|it| it.size), ttl_ms: limit(|it| it.ttl_ms), bytes: limit(|it| it.bytes) }
+    /// For a `PUT` that has recorded nothing: the limits that no default explains.
+    fn unlike_defaults(&self, namespace: &PartialSettings) -> Chosen {
+        let (own, default) = (self.history.unwrap_or_default(), Retention::default());
+        Chosen::those([
+            (Chosen::SIZE, own.size != default.size),
+            (Chosen::TTL, own.ttl_ms != default.ttl_ms),
+            (Chosen::BYTES, own.bytes != default.bytes),
+            (Chosen::TIMEOUT, self.timeout_ms != default_timeout_ms(Some(namespace), self.history)),
+        ])
+    }
 }
 
 impl PartialSettings {

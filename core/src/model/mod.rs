@@ -2,6 +2,7 @@
 
 pub(crate) mod catalogue;
 pub(crate) mod channel;
+pub(crate) mod chosen;
 pub(crate) mod conversion;
 #[expect(clippy::disallowed_methods, reason = "only shared channels have definitions")]
 pub(crate) mod definition;

@@ -13,6 +13,7 @@ use super::channel::{
     Channel, ChannelText, KEEP_MS_MAX, NO_GROUP_LIMIT, Properties, QueueFeatures, QueueSettings, Retention,
     SEND_BUFFER_MIN, Slow, Storage, TTL_NEVER,
 };
+use super::chosen::Chosen;
 use super::pattern::Pattern;
 use super::rate;
 pub(crate) use super::settings_table::Context;
@@ -499,6 +500,17 @@ impl PartialSettings {
         let (token, creator, feed) = (old.token, old.creator, old.feed.clone());
         let properties = Properties { token, storage, revision, creator, feed, ..Arc::unwrap_or_clone(new.properties) };
         Ok(Channel { name, ..properties.into() })
+    }
+
+    /// The limits that these settings give.
+    pub(crate) fn chosen_limits(&self) -> Chosen {
+        let history = self.history.flatten().unwrap_or_default();
+        Chosen::those([
+            (Chosen::SIZE, history.size.is_some()),
+            (Chosen::TTL, history.ttl_ms.is_some()),
+            (Chosen::BYTES, history.bytes.is_some()),
+            (Chosen::TIMEOUT, self.timeout_ms.is_some()),
+        ])
     }
 
     /// After [`PartialSettings::update`] has made `new` from `old`: whether the channel must no longer expire, because that would undo the

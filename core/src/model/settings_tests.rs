@@ -64,7 +64,8 @@ fn an_update_keeps_every_setting_that_it_omits() {
 fn a_channel_from_first_use_follows_every_edit_of_its_namespace() {
     for setting in SETTINGS {
         for (before, after) in [(PLAIN, setting.example), (setting.example, PLAIN)] {
-            let (old, namespace) = (on_use(&parse(before)), parse(after));
+            let (mut old, namespace) = (on_use(&parse(before)), parse(after));
+            old.name = ChannelName::parse("room:a").ok();
             let difference = Comparison::new(&namespace, SEND_BUFFER_MAX).difference(&old);
             let is_converted = setting.name == "durable" && before == PLAIN;
             assert_eq!(difference.fields.contains(&setting.name), !is_converted, "from {before} to {after}");

@@ -18,8 +18,10 @@ use crate::auth::admission::TokenHash;
 use crate::auth::channel_pattern::ChannelPattern;
 use crate::base::id::ChannelId;
 use crate::base::versions::{COPYING_SINCE, CUSTOMIZED_SINCE};
-use crate::model::channel::{Channel, ChannelText, Properties, QueueFeatures, QueueSettings, Retention, Slow, Storage};
-use crate::model::conversion::Conversion;
+use crate::model::channel::{
+    Channel, ChannelText, Conversion, Properties, QueueFeatures, QueueSettings, Retention, Slow, Storage,
+};
+use crate::model::chosen::Chosen;
 use crate::model::feed::{Events, Feed, FeedKey, PATTERNS_MAX};
 use crate::model::name::ChannelName;
 use crate::model::pattern::Pattern;
@@ -53,6 +55,7 @@ impl Channel {
             storage,
             revision: _,
             is_customized,
+            chosen,
             conversion,
             creator,
             feed,
@@ -68,7 +71,7 @@ impl Channel {
             (self.has_lease_limits(), LEASE_LIMITS_SINCE),
             (self.has_escape(), ESCAPES_SINCE),
             (self.queue_features().is_some_and(QueueFeatures::needs_format_7), FORMAT_7_SINCE),
-            (*is_customized, CUSTOMIZED_SINCE),
+            (*is_customized || *chosen != Chosen::NONE, CUSTOMIZED_SINCE),
             (conversion.is_some(), COPYING_SINCE),
         ];
         requirements.into_iter().filter(|(is_used, _)| *is_used).map(|(_, since)| since).fold(pattern.since(), u8::max)
@@ -254,8 +257,9 @@ const IS_SHARED: u8 = 8;
 /// The bit is the whole setting.
 const IS_CUSTOMIZED: u8 = 16;
 const HAS_CONVERSION: u8 = 32;
+const HAS_CHOSEN: u8 = 64;
 const KNOWN_PARTS: u8 =
-    HAS_STORAGE_SETTINGS | HAS_FEED | HAS_PRESENCE_STATE | IS_SHARED | IS_CUSTOMIZED | HAS_CONVERSION;
+    HAS_STORAGE_SETTINGS | HAS_FEED | HAS_PRESENCE_STATE | IS_SHARED | IS_CUSTOMIZED | HAS_CONVERSION | HAS_CHOSEN;
 
 /// Writes all parts, for entries that only version 7 can read.
 pub(crate) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
@@ -275,6 +279,7 @@ pub(crate) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
         storage: _,
         revision: _,
         is_customized,
+        chosen,
         conversion,
         creator: _,
         feed,
@@ -284,7 +289,8 @@ pub(crate) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
         + u8::from(*presence_state) * HAS_PRESENCE_STATE
         + u8::from(*shared) * IS_SHARED
         + u8::from(*is_customized) * IS_CUSTOMIZED
-        + u8::from(conversion.is_some()) * HAS_CONVERSION;
+        + u8::from(conversion.is_some()) * HAS_CONVERSION
+        + u8::from(*chosen != Chosen::NONE) * HAS_CHOSEN;
     out.put_slice(&[base_version(channel), parts]);
     put_channel(out, id, channel);
     put_attributes(out, channel);
@@ -297,6 +303,9 @@ pub(crate) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
     }
     if let Some(conversion) = conversion {
         put_conversion(out, *conversion);
+    }
+    if *chosen != Chosen::NONE {
+        out.put_u8(chosen.bits());
     }
 }
 
@@ -318,7 +327,14 @@ pub(crate) fn read_whole(reader: &mut Reader) -> Option<(ChannelId, Channel)> {
     if parts & HAS_CONVERSION != 0 {
         channel.conversion = Some(read_conversion(reader)?);
     }
+    if parts & HAS_CHOSEN != 0 {
+        channel.chosen = read_chosen(reader)?;
+    }
     Some((id, channel))
+}
+
+pub(crate) fn read_chosen(reader: &mut Reader) -> Option<Chosen> {
+    Chosen::from_bits(reader.u8()?).filter(|chosen| *chosen != Chosen::NONE)
 }
 
 fn read_queue(reader: &mut Reader) -> Option<QueueSettings> {

@@ -15,7 +15,7 @@ use crate::broker::bus::outcomes::CreateError;
 use crate::broker::bus::{Bus, Timer};
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::channel::Channel;
-use crate::model::conversion::Conversion;
+use crate::model::channel::Conversion;
 use crate::model::name::ChannelName;
 
 /// The most channels that one iteration examines. The pass also waits while this many are sealed, because a request to a sealed channel waits

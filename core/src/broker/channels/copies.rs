@@ -19,7 +19,7 @@ use crate::broker::bus::{Bus, Timer};
 use crate::broker::store::{CopyProgress, Destination, HistoryStore};
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::channel::Channel;
-use crate::model::conversion::Conversion;
+use crate::model::channel::Conversion;
 use crate::model::settings::PartialSettings;
 use crate::model::storage::StorageError;
 use crate::telemetry::event::Event;

@@ -15,6 +15,7 @@ use crate::base::error_code::ErrorCode;
 use crate::base::id::ChannelId;
 use crate::base::versions::CUSTOMIZED_SINCE;
 use crate::model::catalogue::{Command, Outcome};
+use crate::model::chosen::Chosen;
 use crate::model::feed::{Feed, FeedKey};
 use crate::model::settings::{Context, UpdateError};
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
@@ -109,9 +110,14 @@ impl Management {
             (new, _) => new?,
         };
         given.raise_timeout(&mut new, old, own.map(|namespace| &namespace.settings));
-        new.is_customized =
-            given.customizes(&new, old, update.patch.inherits) && io.broker.members().all_support(CUSTOMIZED_SINCE);
-        if new.differences(old, usize::MAX).is_empty() && new.is_customized == old.is_customized {
+        if io.broker.members().all_support(CUSTOMIZED_SINCE) {
+            new.is_customized = given.customizes(&new, old, update.patch.inherits);
+            if new.can_be_converted() {
+                new.chosen = given.chosen_limits() | if update.patch.inherits { Chosen::NONE } else { old.chosen };
+            }
+        }
+        let has_same_records = (new.is_customized, new.chosen) == (old.is_customized, old.chosen);
+        if has_same_records && new.differences(old, usize::MAX).is_empty() {
             self.store_update(io, stream, id);
             return Ok(());
         }

@@ -49,7 +49,7 @@ fn message(row: &Value) -> Message {
     (text(&row["cursor"]), text(&row["data"]))
 }
 
-/// Permitted by docs/webhooks.md#retries and docs/feeds.md: a delivery can be repeated after a failure.
+/// Permitted by docs/webhooks.md#retries: a delivery can be repeated after a failure.
 fn without_repeats(messages: impl Iterator<Item = Message>, has_failed: bool) -> Vec<Message> {
     let mut first_ones = Vec::new();
     for message in messages {

@@ -125,13 +125,13 @@ fn a_key_expires_when_it_would_have_in_memory() {
 
 #[test]
 fn a_subscriber_stays_connected_and_its_receipt_waits_for_the_disk() {
-    let mut app = start(in_memory(), &["WRS_DATA_DIR=data"]);
+    let mut app = start(json!({"pattern": "pub-sub", "history": true, "wildcards": true}), &["WRS_DATA_DIR=data"]);
     let mut socket = app.socket("/connect?channels=room:a", API_TOKEN);
     let mut wildcard = app.socket("/connect?channels=room:*", API_TOKEN);
     app.wait(STEP);
     app.frames(&mut socket);
     app.frames(&mut wildcard);
-    make_durable(&mut app);
+    edit(&mut app, json!({"pattern": "pub-sub", "durable": true, "wildcards": true}));
     let frames = app.call(&mut socket, &json!({"op": "publish", "id": 1, "channel": "room:a", "data": "early"}));
     assert_eq!((frames, app.metric(CONVERTED)), (Vec::new(), 0));
     app.wait(10 * STEP);
@@ -228,6 +228,40 @@ fn chosen_settings_stay_and_the_others_become_those_of_a_durable_channel() {
         let room = body(&app.request("GET", target, token.as_str().unwrap_or(API_TOKEN), "", ""))["data"].take();
         assert_eq!((&room["durable"], &room["clientLimit"], &room["timeout"]), (&json!(true), &json!(3), &json!(-1)));
         assert_eq!([&room["history"]["ttl"], &room["history"]["size"]], [60_000, 1_000_000], "{method}");
+    }
+}
+
+#[test]
+fn a_chosen_limit_stays_even_if_it_equals_the_default_for_memory() {
+    let chosen = r#"{"timeout":"10m","history":{"size":100,"ttl":"5m"}}"#;
+    for (method, name) in [("PATCH", "room:a"), ("PUT", "room:b")] {
+        let (mut app, target) = (start(in_memory(), &["WRS_DATA_DIR=data"]), format!("/channels/{name}"));
+        app.manage(method, &target, chosen);
+        make_durable(&mut app);
+        app.wait(10 * STEP);
+        let room = app.manage("GET", &target, "");
+        assert_eq!(room["durable"], true);
+        assert_eq!([&room["timeout"], &room["history"]["ttl"], &room["history"]["size"]], [600_000, 300_000, 100]);
+    }
+}
+
+#[test]
+fn the_limits_of_the_former_namespace_delete_nothing() {
+    let former = json!({"pattern": "pub-sub", "timeout": "6s", "history": {"size": 20, "ttl": "5s"}});
+    for (method, name, text) in [
+        ("PATCH", "room:a", r#"{"inherit":true}"#),
+        ("PATCH", "room:a", r#"{"clientLimit":3}"#),
+        ("PUT", "room:b", "{}"),
+    ] {
+        let (mut app, target) = (start(in_memory(), &["WRS_DATA_DIR=data"]), format!("/channels/{name}"));
+        edit(&mut app, former.clone());
+        app.manage("PATCH", "/channels/room:a", r#"{"inherit":true}"#);
+        app.manage(method, &target, text);
+        assert_eq!(app.manage("GET", &target, "")["history"]["size"], 20);
+        make_durable(&mut app);
+        app.wait(10 * STEP);
+        let room = app.manage("GET", &target, "");
+        assert_eq!([&room["timeout"], &room["history"]["size"]], [-1, 1_000_000], "{method} {text}");
     }
 }
 
