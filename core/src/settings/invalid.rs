@@ -3,8 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use super::table;
-
 /// The variables of these settings. A secret stands for its file too.
 #[derive(Clone, Default, Debug)]
 pub(super) struct InvalidSettings(BTreeSet<&'static str>);
@@ -12,7 +10,7 @@ pub(super) struct InvalidSettings(BTreeSet<&'static str>);
 impl InvalidSettings {
     /// Call it only together with reporting an error, because it hides others.
     pub(super) fn add(&mut self, name: &'static str) {
-        self.0.insert(table::row(name).and_then(|row| row.file_of).unwrap_or(name));
+        self.0.insert(name);
         // These turn TLS on.
         if matches!(name, "WRS_SSL_CERT_PATH" | "WRS_SSL_KEY_PATH") {
             self.0.insert("WRS_SSL");

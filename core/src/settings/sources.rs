@@ -121,7 +121,7 @@ impl Sources {
     }
 
     fn refuse(&mut self, row: &Variable, error: ConfigError) {
-        self.invalid.add(row.name);
+        self.invalid.add(row.file_of.unwrap_or(row.name));
         self.errors.push(error);
     }
 
@@ -142,7 +142,7 @@ impl Sources {
         let content = read_text(path, CONFIG_BYTES_MAX, read).map_err(|why| format!("{}: {why}", self.file_name()))?;
         let mut expansion = Expansion::new(&self.environment);
         let entries = file::parse(path, &content, self.scope, &mut expansion, warnings, &mut |row, why| {
-            row.into_iter().for_each(|row| self.invalid.add(row.name));
+            row.into_iter().for_each(|row| self.invalid.add(row.file_of.unwrap_or(row.name)));
             self.errors.push(ConfigError::Conflict(why));
         })?;
         self.is_file_empty = entries.is_empty() && self.errors.is_empty();
