@@ -5,7 +5,6 @@
 //! Until then, memory is the history's only store. After a failure or in a new epoch, the owner therefore simply starts another attempt, and
 //! the catalogue has the data of the abandoned one deleted.
 
-use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +17,7 @@ use crate::broker::bus::control::{ControlRequests, Proposer};
 use crate::broker::bus::{Bus, Timer};
 use crate::broker::store::{CopyProgress, Destination, HistoryStore};
 use crate::model::catalogue::{Command, Outcome};
-use crate::model::channel::Channel;
-use crate::model::channel::Conversion;
+use crate::model::channel::{Channel, Conversion};
 use crate::model::settings::PartialSettings;
 use crate::model::storage::StorageError;
 use crate::telemetry::event::Event;
@@ -59,7 +57,8 @@ struct Attempt {
 /// The sealed channels that this shard owns.
 #[derive(Debug, Default)]
 pub(in crate::broker) struct Copies {
-    waiting: BTreeSet<ChannelId>,
+    /// In the order of their seals, so that a channel does not wait for the rest of the pass. One can be listed twice.
+    waiting: Vec<ChannelId>,
     attempts: BoxedMap<ChannelId, Attempt>,
     paused_until: Time,
     timer: Option<Time>,
@@ -80,6 +79,7 @@ impl Copies {
     /// Call it whenever an epoch opens.
     pub(in crate::broker) fn restart(&mut self, bus: &mut Bus) {
         self.attempts.retain(|_, attempt| attempt.epoch == bus.epoch());
+        self.waiting.clear();
         for (id, ()) in bus.catalogue.converting().iter() {
             self.on_sealed(bus, *id);
         }
@@ -87,7 +87,7 @@ impl Copies {
 
     pub(in crate::broker) fn on_sealed(&mut self, bus: &mut Bus, id: ChannelId) {
         if bus.membership().is_owner(id) && !self.attempts.contains_key(&id) {
-            self.waiting.insert(id);
+            self.waiting.push(id);
             self.wake_at(bus, bus.now);
         }
     }
@@ -105,7 +105,8 @@ impl Copies {
         self.waiting.retain(|id| catalogue.is_converting(*id) && bus.membership().is_owner(*id));
         if bus.router.may_decide(bus.now) && bus.now >= self.paused_until {
             let room = bus.scaled(ATTEMPTS_MAX).saturating_sub(self.attempts.len());
-            let is_started = |id: &ChannelId| match (catalogue.channel(*id), store.destination(bus, *id)) {
+            let is_started = |id: &mut ChannelId| match (catalogue.channel(*id), store.destination(bus, *id)) {
+                _ if self.attempts.contains_key(id) => true,
                 (Some(channel), Some(destination)) => {
                     self.attempts.insert(*id, Attempt::start(bus, control, namespaces, (*id, channel), destination));
                     true
@@ -194,7 +195,7 @@ impl Attempt {
         let (sealed, durable) = (channel.clone(), durable_channel(namespaces, channel, key));
         let mut attempt = Attempt { epoch: bus.epoch(), started: bus.now, sealed, durable, stage: Stage::Registering };
         if has_data {
-            attempt.sealed = channel.at_stage(Conversion::Copying(key));
+            attempt.sealed = channel.at_stage(Conversion::copying(key));
             control.propose(
                 bus,
                 Proposer::Copy(id, key.get()),

@@ -327,9 +327,12 @@ fn many_rooms_are_converted_in_steps() {
     }
     make_durable(&mut app);
     app.node.advance(Duration::from_millis(1));
-    let publish = app.send("POST", "/channels/room:999/messages", API_TOKEN, "", "new");
-    while app.node.response(publish).is_none() {
-        app.node.advance(Duration::from_millis(1));
+    // Their ids are random, and must not decide how long they wait.
+    let publish = |number| app.send("POST", &format!("/channels/room:{number}/messages"), API_TOKEN, "", "new");
+    for publish in Vec::from_iter((960..1_000).map(publish)) {
+        while app.node.response(publish).is_none() {
+            app.node.advance(Duration::from_millis(1));
+        }
     }
     let converted = app.metric(CONVERTED);
     assert!((1..ROOMS / 2).contains(&converted), "a request has waited for {converted} conversions");
