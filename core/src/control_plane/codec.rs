@@ -390,9 +390,9 @@ pub(super) mod tests {
 
     use super::*;
     use crate::base::id::NodeId;
-    use crate::model::channel::Conversion;
-    use crate::model::channel::Properties;
-    use crate::model::channel::{Channel, QueueFeatures, QueueSettings, Retention, Slow, Storage};
+    use crate::model::channel::{
+        Channel, Conversion, Properties, QueueFeatures, QueueSettings, Retention, Slow, Storage,
+    };
     use crate::model::chosen::Chosen;
     use crate::model::members::Member;
     use crate::model::name::ChannelName;
@@ -526,7 +526,7 @@ pub(super) mod tests {
                     pattern,
                     presence: true,
                     slow,
-                    send_buffer: Some(8_192),
+                    send_buffer: 8_192.try_into().ok(),
                     closable,
                     storage,
                     ..Properties::clone(&with_history())
@@ -548,8 +548,8 @@ pub(super) mod tests {
             create(Pattern::PubSub, false, None),
             Command::convert(
                 id,
-                &with_history().at_stage(Conversion::Sealed),
-                with_history().at_stage(Conversion::Copying(7.try_into().unwrap())),
+                &with_history().at_stage(Conversion::SEALED),
+                with_history().at_stage(Conversion::copying(7.try_into().unwrap())),
             ),
             Command::update(
                 id,

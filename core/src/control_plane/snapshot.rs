@@ -605,7 +605,8 @@ pub(super) mod tests {
         let (id, mut catalogue, mut builder) = (ChannelId::from_bits(1, 16), Catalogue::new(), Builder::new());
         catalogue.apply(Time::ZERO, 1, &Command::create(id, echo()));
         builder.slice(&catalogue);
-        let channel = Channel::from(Properties { revision: 1, send_buffer: Some(8_192), ..Properties::clone(&echo()) });
+        let channel =
+            Channel::from(Properties { revision: 1, send_buffer: 8_192.try_into().ok(), ..Properties::clone(&echo()) });
         let update = Command::Update { id, base: 0, channel: channel.clone(), changes_features: false };
         builder.note(&update);
         catalogue.apply(Time::ZERO, 2, &update);

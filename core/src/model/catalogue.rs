@@ -10,8 +10,7 @@ use std::num::NonZeroU64;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::channel::Conversion;
-use super::channel::{Channel, Properties};
+use super::channel::{Channel, Conversion, Properties};
 use super::durable_names::DurableNames;
 use super::feed::Feed;
 use super::feed_index::Feeds;

@@ -1,7 +1,7 @@
 //! A channel's record in the catalogue: its name, token and settings. A *durable* channel is stored on disk. A *shared* one is stored in
 //! the *engine* (Redis), which several relays use. *First use* is the creation of a channel by a publish or subscribe to its name.
 
-use std::num::{NonZeroU32, NonZeroU64};
+use std::num::{NonZeroU32, NonZeroU64, NonZeroUsize};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
@@ -54,13 +54,23 @@ impl Slow {
     }
 }
 
-/// How far a channel in memory is on its way to the disk.
+/// How far a channel in memory is on its way to the disk. An `Option` of an enum would take twice the memory in every channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Conversion {
+pub(crate) struct Conversion(NonZeroU64);
+
+impl Conversion {
     /// Its history accepts no more messages.
-    Sealed,
+    pub(crate) const SEALED: Self = Conversion(NonZeroU64::MAX);
+
     /// It is sealed, and its history is being copied to this storage key. Each attempt has its own key.
-    Copying(NonZeroU64),
+    pub(crate) fn copying(key: NonZeroU64) -> Self {
+        Conversion(key)
+    }
+
+    /// `None` until the copy begins.
+    pub(crate) fn key(self) -> Option<u64> {
+        (self != Self::SEALED).then_some(self.0.get())
+    }
 }
 
 /// The limits of a history. The oldest messages are removed when any limit is exceeded.
@@ -217,7 +227,7 @@ pub(crate) struct Properties {
     pub(crate) presence_state: bool,
     pub(crate) slow: Slow,
     /// In bytes, or `None` for the default.
-    pub(crate) send_buffer: Option<usize>,
+    pub(crate) send_buffer: Option<NonZeroUsize>,
     pub(crate) closable: bool,
     /// Whether its history is in the engine (`WRS_ENGINE`).
     pub(crate) shared: bool,
@@ -327,10 +337,7 @@ impl Channel {
 
     /// The key of its data on disk, which a channel also has while its history is being copied there.
     pub(crate) fn storage_key(&self) -> Option<u64> {
-        match self.conversion {
-            Some(Conversion::Copying(key)) => Some(key.get()),
-            _ => self.storage.as_ref().map(|storage| storage.key),
-        }
+        self.conversion.and_then(Conversion::key).or(self.storage.as_ref().map(|storage| storage.key))
     }
 
     /// Whether both have the same `presence` and `presenceState`.
@@ -438,6 +445,6 @@ impl Channel {
     /// The send buffer that applies on a node whose `WRS_SEND_BUFFER` is `node_max`.
     pub(crate) fn send_buffer_bytes(&self, node_max: usize) -> usize {
         let default = if self.slow == Slow::Skip { SKIP_BUFFER_DEFAULT } else { node_max };
-        self.send_buffer.unwrap_or(default).min(node_max)
+        self.send_buffer.map_or(default, NonZeroUsize::get).min(node_max)
     }
 }

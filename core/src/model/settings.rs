@@ -3,7 +3,7 @@
 //! Each is declared once, in the table below. Requests and namespaces take their fields from it, and report errors in its order.
 //! Errors are sentences for the client. They name the field, its value and the allowed values.
 
-use std::num::NonZeroU32;
+use std::num::{NonZeroU32, NonZeroUsize};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -107,7 +107,7 @@ channel_settings! {
     send_buffer: usize {
         name: "sendBuffer", needs_name: false, is_feature: false, fields: &[],
         parse: buffer_size,
-        value: |channel| channel.send_buffer,
+        value: |channel| channel.send_buffer.map(NonZeroUsize::get),
         example: r#"{"pattern":"pub-sub","sendBuffer":"8KiB"}"#,
     }
     closable: bool {
@@ -336,7 +336,7 @@ impl PartialSettings {
             presence: presence.unwrap_or_default(),
             presence_state: presence_state.unwrap_or_default(),
             slow: slow.unwrap_or_default(),
-            send_buffer,
+            send_buffer: send_buffer.and_then(NonZeroUsize::new),
             closable: closable.unwrap_or_default(),
             shared,
             storage: (is_durable || is_work_queue).then(|| Arc::new(storage)),

@@ -3,7 +3,7 @@
 //! It has one part for each protocol version that added settings. A part is written only if the channel needs it, so a channel that
 //! an older version can represent keeps its encoding.
 
-use std::num::{NonZeroU32, NonZeroU64};
+use std::num::{NonZeroU32, NonZeroU64, NonZeroUsize};
 use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
@@ -130,7 +130,7 @@ pub(crate) fn read_channel(reader: &mut Reader, since: u8) -> Option<(ChannelId,
 pub(crate) fn put_attributes(out: &mut BytesMut, channel: &Channel) {
     put_blob(out, channel.name.as_ref().map_or("", ChannelName::as_str).as_bytes());
     out.put_slice(&[u8::from(channel.presence), u8::from(channel.slow == Slow::Skip)]);
-    put_option(out, channel.send_buffer.map(|bytes| bytes as u64));
+    put_option(out, channel.send_buffer.map(|bytes| bytes.get() as u64));
 }
 
 pub(crate) fn read_attributes(reader: &mut Reader, channel: &mut Channel) -> Option<()> {
@@ -140,7 +140,7 @@ pub(crate) fn read_attributes(reader: &mut Reader, channel: &mut Channel) -> Opt
     };
     channel.presence = reader.flag()?;
     channel.slow = if reader.flag()? { Slow::Skip } else { Slow::Close };
-    channel.send_buffer = reader.option()?.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+    channel.send_buffer = reader.option()?.and_then(|bytes| NonZeroUsize::new(bytes.try_into().unwrap_or(usize::MAX)));
     Some(())
 }
 
@@ -237,14 +237,11 @@ pub(crate) fn read_feed(reader: &mut Reader, channel: &mut Channel) -> Option<()
 
 /// Writes the stage of a conversion, which needs version 14. No storage key is 0.
 pub(crate) fn put_conversion(out: &mut BytesMut, conversion: Conversion) {
-    out.put_u64_le(match conversion {
-        Conversion::Sealed => 0,
-        Conversion::Copying(key) => key.get(),
-    });
+    out.put_u64_le(conversion.key().unwrap_or(0));
 }
 
 pub(crate) fn read_conversion(reader: &mut Reader) -> Option<Conversion> {
-    Some(NonZeroU64::new(reader.u64()?).map_or(Conversion::Sealed, Conversion::Copying))
+    Some(NonZeroU64::new(reader.u64()?).map_or(Conversion::SEALED, Conversion::copying))
 }
 
 // The bits that say which optional parts `put_whole` has written.

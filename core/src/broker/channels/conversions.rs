@@ -14,8 +14,7 @@ use crate::broker::bus::control::{ControlRequests, Proposer};
 use crate::broker::bus::outcomes::CreateError;
 use crate::broker::bus::{Bus, Timer};
 use crate::model::catalogue::{Command, Outcome};
-use crate::model::channel::Channel;
-use crate::model::channel::Conversion;
+use crate::model::channel::{Channel, Conversion};
 use crate::model::name::ChannelName;
 
 /// The most channels that one iteration examines. The pass also waits while this many are sealed, because a request to a sealed channel waits
@@ -48,7 +47,7 @@ pub(in crate::broker) fn seal(bus: &Bus, id: ChannelId, channel: &Channel) -> Re
     if !bus.common.durable_namespaces.is_agreed() {
         return Err(CreateError::Unavailable);
     }
-    Ok(Command::convert(id, channel, channel.at_stage(Conversion::Sealed)))
+    Ok(Command::convert(id, channel, channel.at_stage(Conversion::SEALED)))
 }
 
 /// `None` unless the channel is due, and not sealed yet.

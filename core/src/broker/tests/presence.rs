@@ -103,7 +103,7 @@ fn a_full_channel_refuses_further_members_until_one_leaves() {
 fn skipping_starts_above_the_buffer_and_ends_at_half_of_it() {
     let mut rig = rig_with(Channel::from(Properties {
         slow: Slow::Skip,
-        send_buffer: Some(8_000),
+        send_buffer: 8_000.try_into().ok(),
         ..Properties::new(Pattern::PubSub)
     }));
     let (sender, _) = rig.subscribe(anonymous(), Sink::Adapter(Some(conn(1)))).unwrap();

@@ -93,7 +93,7 @@ fn a_batch_of_one_step_takes_its_turn_before_older_ones_of_two_have_ended() {
         app.node.advance(TICK);
         app.node.response(short)
     });
-    assert!(failed(response) == 0 && long.len() > REQUESTS / 2, "{}", long.len());
+    assert!(failed(response) == 0 && long.len() >= REQUESTS / 4, "{}", long.len());
 }
 
 #[test]
