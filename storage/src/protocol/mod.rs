@@ -6,6 +6,7 @@
 mod blob;
 mod controls;
 mod import;
+mod messages;
 mod node;
 mod offerer;
 mod page_limit;
@@ -30,14 +31,15 @@ pub use controls::{
     Failure, LeaseLimits, Offer, Offered, Overdue, QueueActivity, QueueTotals, Rate, RunOffer, Settlement,
 };
 pub use import::{Import, ImportedBatch, ImportedKey, ImportedState};
+pub use messages::{Message, Messages};
 pub use node::{
     BackupCommand, BackupError, BackupEvent, DiskStatus, Founding, Health, Input, Member, Output, Replica, Status, View,
 };
 pub use offerer::{CLOCK_STEP_MAX_MS, Offerer};
 pub use page_limit::{PAGE_BYTES, PAGE_MESSAGES, PAGE_SCALE_MAX, PageLimit};
 pub use request::{
-    Append, AppendOptions, Feeds, Message, Messages, MixedTasks, NewTasks, Operation, Quota, Record, Records,
-    Replacement, Request, Start, Target, TaskTerms, Terms, Wait, Wanted, Write,
+    Append, AppendOptions, Feeds, MixedTasks, NewTasks, Operation, Quota, Record, Records, Replacement, Request, Start,
+    Target, TaskTerms, Terms, Wait, Wanted, Write,
 };
 pub use response::{
     Batch, DeadLetter, Description, Page, Refusal, Response, Resume, Size, Task, TaskDetails, Waiting, Written,

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use super::{
-    Blob, Cancellation, ChannelKey, Cursor, Failure, GroupRun, Import, Kind, Lease, LeaseKey, ListPosition, Offer,
-    RunOffer, ScheduleChange, ScheduleQuery, Settings, StrictKeys, TakeDetails, TaskList, TaskResult,
+    Blob, Cancellation, ChannelKey, Cursor, Failure, GroupRun, Import, Kind, Lease, LeaseKey, ListPosition, Messages,
+    Offer, RunOffer, ScheduleChange, ScheduleQuery, Settings, StrictKeys, TakeDetails, TaskList, TaskResult,
 };
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -624,16 +624,6 @@ pub struct Append {
     /// ended, an end without other messages gets the first one's result.
     pub closes: bool,
     pub messages: Messages,
-}
-
-/// Most appends have one message.
-pub type Messages = SmallVec<Message, 1>;
-
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Message {
-    /// What it counts towards [`Settings::bytes`].
-    pub size: u32,
-    pub frame: Blob,
 }
 
 /// Where a read starts.
