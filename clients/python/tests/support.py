@@ -2,8 +2,11 @@
 
 import asyncio
 import contextlib
+import http.client
+import json
 import os
 import pathlib
+import random
 import re
 import signal
 import socket
@@ -13,6 +16,7 @@ import threading
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 from wrs_client import AsyncRelay, Relay
@@ -171,3 +175,64 @@ def set_timeout(monkeypatch, seconds):
         return request
 
     monkeypatch.setattr(Http, "_request", replace)
+
+
+class Gateway(ThreadingHTTPServer):
+    """A proxy for `POST /messages`, which records the messages of each request.
+
+    `rule` gets those messages and a function that forwards them. It returns a status and a body, or `None` to lose the response.
+    """
+
+    request_queue_size = 64
+
+    def __init__(self, stack, wrs):
+        super().__init__(("127.0.0.1", 0), _GatewayHandler)
+        self.wrs, self.url = wrs, f"http://127.0.0.1:{self.server_port}"
+        self.rule = lambda _messages, forward: forward()
+        self.requests, self.sizes, self.paths = [], [], []
+        threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
+        stack.callback(self.server_close)
+        stack.callback(self.shutdown)
+
+    def data(self):
+        return [[message["data"] for message in messages] for messages in self.requests]
+
+
+class _GatewayHandler(BaseHTTPRequestHandler):
+    def do_POST(self):
+        gateway, body = self.server, self.rfile.read(int(self.headers["Content-Length"]))
+        messages = json.loads(body)["messages"]
+        gateway.sizes.append(len(body))
+        gateway.paths.append(self.path)
+        gateway.requests.append(messages)
+
+        def forward():
+            with contextlib.closing(http.client.HTTPConnection(gateway.wrs.url.removeprefix("http://"))) as connection:
+                connection.request("POST", self.path, body, {"Authorization": self.headers["Authorization"]})
+                response = connection.getresponse()
+                return response.status, json.load(response)
+
+        if reply := gateway.rule(messages, forward):
+            with contextlib.suppress(OSError):
+                self.send_response_only(reply[0])
+                self.send_header("Content-Type", "application/problem+json")
+                self.end_headers()
+                self.wfile.write(json.dumps(reply[1]).encode())
+
+
+def stored(wrs, channel):
+    return [event.data for event in wrs.relay.history(channel)]
+
+
+def add_faults(gateway):
+    """Refuses some requests, and loses others or their responses."""
+    choose = random.Random(1).choice
+
+    def rule(_, forward):
+        fault = choose(["refuse", "lose request", "lose response", *["none"] * 6])
+        if fault in ("refuse", "lose request"):
+            return (503, {"message": "Later."}) if fault == "refuse" else None
+        response = forward()
+        return response if fault == "none" else None
+
+    gateway.rule = rule

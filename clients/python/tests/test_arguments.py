@@ -77,6 +77,7 @@ REQUIRED = dict.fromkeys(["channel", "name", "queue", "feed", "cursor", "group",
     "path": "/channels",
     "channels": ["room:a"],
     "handler": print,
+    "messages": [{"channel": "a:a", "data": "text"}],
 }
 # Some options have an effect only beside another.
 BESIDE = {
@@ -226,6 +227,23 @@ def test_an_argument_understands_or_refuses_each_value(effect_of, client, call, 
             named = {"name": "path segment", "channels": "path segment|channels"}.get(kind, rf"\b{name}s?\b")
             with pytest.raises((TypeError, ValueError), match=f"(?i){named}"):
                 pytest.fail(f"{value!r} has the effect {effect(value)}")
+
+
+@pytest.mark.parametrize("name", CALLS["publish"])
+def test_a_message_of_a_list_takes_the_same_values_as_publish(effect_of, name):
+    def effect(call, **arguments):
+        try:
+            [[*_, body]] = json.loads(effect_of(Relay, call, **arguments))
+        except (TypeError, ValueError) as error:
+            return type(error), str(error).removeprefix("messages[0]: ")
+        # The key has left a comma behind.
+        return json.loads(re.sub(r",(?=[,}])", "", body))
+
+    for case in TABLE["values"]:
+        if case.get("only") != "node":
+            value = MADE[case["make"]] if "make" in case else case["value"]
+            message = {"channel": "a:a", "data": "text", **BESIDE.get(f"publish.{name}", {}), name: value}
+            assert effect("publish_many", messages=[message]) == effect("publish", **message), value
 
 
 @pytest.mark.parametrize(("text", "seconds"), TABLE["durations"])

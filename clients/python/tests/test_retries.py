@@ -17,8 +17,9 @@ import pytest
 from wrs_client import AsyncRelay, Relay, RelayError
 from wrs_client._client import Client
 from wrs_client._http import Http
+from wrs_client._keys import PublisherPool
 
-NUMBERED = re.compile(r"~([\w-]{22})\.(0|[1-9]\d*)\.\2")
+NUMBERED = re.compile(r"~([\w-]{22})\.(0|[1-9]\d*)\.(0|[1-9]\d*)")
 
 Reply = Callable[[list[str]], tuple[int, Any] | None]
 """The status and the body for a message to these channels. `None` loses the response."""
@@ -116,14 +117,25 @@ def test_calls_that_follow_each_other_share_a_publisher(server: Scripted, publis
 
 
 @pytest.mark.usefixtures("move_clock")
-def test_concurrent_calls_have_their_own_publishers(server: Scripted) -> None:
-    async def burst() -> None:
-        async with AsyncRelay(server.url) as relay:
-            for _ in range(2):
-                await asyncio.gather(*(relay.publish("a", number) for number in range(3)))
+def test_the_floor_of_a_key_is_the_lowest_unfinished_sequence() -> None:
+    pool = PublisherPool()
+    first, second, third = pool.next_key(), pool.next_key(), pool.next_key()
+    second.finish()
+    fourth = pool.next_key()
+    first.finish()
+    keys = [key.text.split(".") for key in (first, second, third, fourth, pool.next_key())]
+    assert [(int(sequence), int(floor)) for _, sequence, floor in keys] == [(0, 0), (1, 0), (2, 0), (3, 0), (4, 2)]
+    assert len({publisher for publisher, _, _ in keys}) == 1
 
-    asyncio.run(burst())
-    assert (len(set(server.keys)), len(set(map(publisher_of, server.keys)))) == (6, 3)
+
+@pytest.mark.usefixtures("move_clock")
+def test_a_publisher_is_replaced_before_a_sequence_is_256_above_its_floor() -> None:
+    pool = PublisherPool()
+    publisher = publisher_of(pool.next_key().text)
+    for sequence in range(1, 256):
+        with pool.next_key() as key:
+            assert key == f"~{publisher}.{sequence}.0"
+    assert publisher_of(pool.next_key().text) != publisher
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
@@ -151,7 +163,7 @@ def test_all_idle_publishers_are_discarded_when_the_wall_clock_has_moved_by_over
         return len(set(map(publisher_of, server.keys)))
 
     relay = AsyncRelay(server.url)
-    assert [asyncio.run(count_publishers(seconds)) for seconds in (0, 5, 5, 6, -6)] == [2, 2, 2, 4, 6]
+    assert [asyncio.run(count_publishers(seconds)) for seconds in (0, 5, 5, 6, -6)] == [1, 1, 1, 2, 3]
 
 
 def test_a_publisher_that_was_borrowed_during_a_snapshot_serves_only_the_retries_of_its_call(
@@ -234,6 +246,9 @@ class Outage:
     async def sleep(self, seconds: float) -> None:
         self._seconds += seconds
 
+    async def local[T](self, create: Callable[[], T]) -> T:
+        return create()
+
     async def send(self, build: Callable[[], httpx.Request]) -> httpx.Response:
         self._seconds += self._slot_seconds
         request = build()
@@ -247,7 +262,7 @@ class Outage:
 
     def publish(self, nodes: list[str], retry_for: float) -> Any:
         with pytest.MonkeyPatch.context() as patch:
-            for module in ("_http", "_delivery"):
+            for module in ("_http", "_delivery", "_sharing"):
                 patch.setattr(f"wrs_client.{module}.time", self)
             http = Http(self, [f"http://{node}" for node in nodes], None, retry_for)
             return asyncio.run(Client(http).publish("room:a", "x" * 150_000))

@@ -8,7 +8,7 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind
-from support import PATIENCE, both_clients, script, tasks, unique, work
+from support import PATIENCE, Gateway, both_clients, script, tasks, unique, work
 from wrs_client import Relay, RelayError, Release, _tracing
 from wrs_client.opentelemetry import instrument
 
@@ -90,6 +90,15 @@ def test_a_task_without_a_valid_context_starts_a_trace_and_a_cancellation_fails_
     with provider.get_tracer("shop").start_as_current_span("main"):
         wrs.relay.work(jobs, lambda task: stop.set() or task.cancelled.wait(PATIENCE), stop=stop, stop_timeout=0)
     assert [(span.parent, span.links, failure(span)) for span in spans(f"process {jobs}")] == [(None, (), "cancelled")]
+
+
+def test_the_messages_of_a_list_carry_its_span_unless_they_have_their_own_context(wrs, stack, spans):
+    gateway, queue, own = Gateway(stack, wrs), unique("jobs"), f"00-{1:032x}-{1:016x}-01"
+    messages = [{"channel": queue, "data": "a"}, {"channel": queue, "data": "b", "traceparent": own}]
+    Relay(gateway.url, wrs.api_token).publish_many(messages)
+    [span], [[first, second]] = spans("send"), gateway.requests
+    assert f"{span.context.span_id:016x}" in first["traceparent"]
+    assert (second["traceparent"], span.attributes["messaging.batch.message_count"]) == (own, 2)
 
 
 def test_a_refused_publish_fails_its_span(wrs, spans):

@@ -1,9 +1,9 @@
 """A client for backends of the wrs message relay. A duration is a number of seconds, a `timedelta`, or text with a unit."""
 
+from ._batch import Receipt
 from ._blocking import Feed, Relay, Stream, Subscription
 from ._errors import Nack, NoResult, RelayError, Release, StreamClosed
 from ._events import Event, History, Occupancy, Source, Task, TaskInfo
-from ._publish import Receipt
 from ._relay import AsyncFeed, AsyncRelay, AsyncSubscription
 from ._segments import segment
 from ._signing import (

@@ -4,13 +4,13 @@ import functools
 from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
 from typing import Any, Concatenate, Self, overload
 
+from ._batch import Receipt
 from ._client import Client
 from ._connections import Connections
 from ._events import Event, Occupancy, Task
 from ._follow import FeedFollower, Follower
 from ._http import Http, node_urls
 from ._io_blocking import BlockingIo, run
-from ._publish import Receipt
 from ._signals import Stop
 from ._stream import Writer
 from ._values import Duration, Id, Time
@@ -156,6 +156,7 @@ class Relay:
         """Publishes a message or adds a task, like `AsyncRelay.publish`."""
         return run(self._client.publish(channel, data, **options))
 
+    publish_many = _blocking(Client.publish_many)
     history = _blocking(Client.history)
     close_stream = _blocking(Client.close_stream)
     create_feed = _blocking(Client.create_feed)

@@ -1,24 +1,25 @@
 """The calls that both clients have. They consist only of requests."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import timedelta, tzinfo
 from typing import Any, overload
 from urllib.parse import urlencode
 
+from ._batch import Receipt
 from ._errors import RelayError
 from ._events import History, Occupancy, TaskInfo, parse_event
 from ._follow import load_occupancy
 from ._http import Http, channel_path, duration, present, schedule_path
-from ._publish import Receipt, encode, publish_many, publish_one
+from ._publish import encode, publish_one, publish_to_each, to_destination
+from ._publish_many import publish_many
 from ._responses import ForeignResponse
-from ._segments import check_path, check_segment
+from ._segments import check_path
 from ._tasks import load_task, wait_for_result
 from ._tracing import tracer
 from ._values import (
     Duration,
     Id,
     Time,
-    is_list,
     optional,
     to_finite_seconds,
     to_id,
@@ -97,8 +98,8 @@ class Client:
         """Publishes a message or adds a task: `str` as text, `bytes` as binary, and anything else as JSON.
 
         A history or a queue stores the message once, or the error has `is_uncertain`. Your own `key` also covers a second call.
-        Concurrent calls are stored in any order: use `stream` for ordered output that does not wait. For a list of channels, this
-        returns a list of receipts, or raises a `RelayError` whose `failed` has the channels that remain.
+        Concurrent calls share requests, and are stored in any order. `publish_many` and `stream` keep an order. For a list of channels,
+        this returns a list of receipts, or raises a `RelayError` whose `failed` has the channels that remain.
 
         A task waits for `delay`, or until `at`, for up to 366 days. `at` is a `datetime` with a time zone, or text with an offset.
 
@@ -108,22 +109,28 @@ class Client:
 
         `traceparent` and `tracestate` reach the worker of a task. They replace the trace context that `instrument` adds.
         """
-        message = encode(data, name, user, key, delay, at, group, replace)
-        traceparent = optional(to_text, "traceparent", traceparent)
-        tracestate = optional(to_text, "tracestate", tracestate)
-        # The server refuses the names of a list one by one, so that a bad name does not keep the message from the others.
-        destination = (
-            check_segment(channel) if isinstance(channel, str) or not is_list(channel) else to_list("channels", channel)
-        )
+        message = encode(data, name, user, key, delay, at, group, replace, traceparent, tracestate)
+        destination = to_destination(channel)
         with tracer().send(destination, name) as span:
-            message |= (
-                present({"traceparent": traceparent, "tracestate": tracestate}) if traceparent else span.trace_context()
-            )
+            if "traceparent" not in message:
+                message |= span.trace_context()
             if not isinstance(destination, str):
-                return await publish_many(self._http, destination, message)
+                return await publish_to_each(self._http, destination, message)
             receipt = await publish_one(self._http, destination, message)
             span.set_cursor(receipt.cursor)
             return receipt
+
+    async def publish_many(self, messages: Iterable[Mapping[str, Any]]) -> list[Any]:
+        """Publishes different messages in few requests, and returns what `publish` would return for each.
+
+        A message is a dictionary with `channel`, `data` and any option of `publish`. All are checked before any is sent.
+
+        Each channel gets its messages in the order of the list, and none is sent after an earlier one has failed. Only a message of
+        the same request can be stored after a refused one, or overtake one that is retried.
+
+        If a message fails, this raises the first such error. Its `results` has the receipt or the error of each message.
+        """
+        return await publish_many(self._http, messages)
 
     async def history(self, channel: str, since: str | int = "all") -> History:
         """Returns the stored messages from a position, without waiting for new ones."""

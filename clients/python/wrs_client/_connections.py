@@ -59,6 +59,17 @@ def _is_local(host: str) -> bool:
     return address.is_loopback or address.is_unspecified
 
 
+class _NoCookies(httpx.Cookies):
+    def extract_cookies(self, response: httpx.Response) -> None:
+        """The package never sends cookies, and looking for them takes a tenth of a request's CPU time."""
+
+
+def _without_cookies[C: (httpx.Client, httpx.AsyncClient)](client: C) -> C:
+    # The public setter would copy the cookies into an ordinary jar.
+    client._cookies = _NoCookies()
+    return client
+
+
 class Clients[C: (httpx.Client, httpx.AsyncClient)]:
     """Lends each request an httpx client of its own. Any thread can use this pool.
 
@@ -77,7 +88,7 @@ class Clients[C: (httpx.Client, httpx.AsyncClient)]:
         try:
             return self._idle.pop()[0]
         except IndexError:
-            return self._create()
+            return _without_cookies(self._create())
 
     def put(self, client: C) -> None:
         self._idle.append((client, time.monotonic()))

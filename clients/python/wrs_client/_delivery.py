@@ -4,8 +4,7 @@ import contextlib
 import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from ._errors import RelayError
 from ._http import Http
@@ -15,8 +14,7 @@ from ._keys import Publisher
 RESEND_SECONDS_MAX = 4 * 60
 
 
-@dataclass(frozen=True)
-class _Instant:
+class _Instant(NamedTuple):
     """Both clocks, because the monotonic one stops while the machine sleeps, and the other can be set back."""
 
     monotonic: float
@@ -39,6 +37,11 @@ class Delivery:
     def outcome(self) -> Any:
         """The result or the `RelayError` so far."""
         return self._outcome
+
+    @property
+    def attempted_at(self) -> float:
+        """The monotonic time at which the latest attempt has started, or 0."""
+        return self._attempted_at.monotonic if self._attempted_at else 0
 
     @property
     def is_resent(self) -> bool:
@@ -116,11 +119,12 @@ async def publish_once(
 
     async def attempt() -> None:
         try:
-            delivery.record(await send_attempt(http, path, body, [delivery], key, in_loop=True))
+            delivery.record(await send_attempt(http, path, body, [delivery], key.text, in_loop=True))
         except RelayError as error:
             delivery.record(error)
 
-    await retry_pending(http, [delivery], attempt, stop)
+    with key:
+        await retry_pending(http, [delivery], attempt, stop)
     if isinstance(delivery.outcome, RelayError):
         raise delivery.outcome
     return delivery.outcome

@@ -1,6 +1,6 @@
 """The exceptions of the package, and those with which a handler ends an attempt."""
 
-from typing import Literal
+from typing import Any, Literal
 
 from ._events import TaskInfo
 from ._values import Duration, Time, due_time, is_number, optional, to_error, to_flag, to_seconds
@@ -29,6 +29,8 @@ class RelayError(Exception):
         self.retry_after = retry_after
         self.failed: dict[str, RelayError] = {}
         """After a publish to a list of channels, the error of each channel that has failed. The others have the message."""
+        self.results: list[Any] = []
+        """After `publish_many`, what `publish` would have returned or raised for each message."""
         self._is_uncertain = is_uncertain
 
     @property
@@ -41,6 +43,14 @@ class RelayError(Exception):
     def is_uncertain(self) -> bool:
         """Whether the request may have taken effect."""
         return self._is_uncertain or self.status in (502, 504) or self.code in ("no-response", "outcome-unknown")
+
+
+class NotSent(RelayError):
+    """A message was held back because another has failed. It has the status and the code of that failure."""
+
+    @property
+    def is_uncertain(self) -> bool:
+        return False
 
 
 class StreamClosed(Exception):

@@ -3,6 +3,7 @@
 import contextlib
 import contextvars
 import copy
+import functools
 import json
 import logging
 import math
@@ -37,6 +38,8 @@ Needs = Literal["json", "success", "data"]
 _encoder = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
 # The total time that the current thread or asyncio task has waited for request slots.
 _slot_seconds = contextvars.ContextVar("wrs_client.slot_seconds", default=0.0)
+# Parsing takes longer than the rest of building a request, and publishers and workers repeat a few URLs.
+_parse_url = functools.lru_cache(maxsize=64)(httpx.URL)
 
 
 class Backoff:
@@ -99,6 +102,7 @@ class Http:
         self.retry_for = to_seconds("retry_for", retry_for)
         self.timeout_max = math.inf
         self.publishers = PublisherPool()
+        self.stream_publishers = PublisherPool()
         self._urls = urls
         self._token = token
         self._current = 0
@@ -136,12 +140,14 @@ class Http:
         key: str | None = None,
         timeout: float = RESPONSE_SECONDS,
         query: Callable[[], str] = lambda: "",
+        encode: Callable[[], Encoded] | None = None,
         needs: Needs = "success",
         in_loop: bool = False,
     ) -> Any:
-        """Makes one attempt, and returns the body of the response. `query` is called after any wait behind other requests.
+        """Makes one attempt, and returns the body of the response.
 
-        `in_loop` makes a proxy's responses during an outage temporary.
+        `query` and then `encode`, which replaces `body`, are called after any wait behind other requests. `in_loop` makes a proxy's
+        responses during an outage temporary.
         """
         index = self._current
         url = self._urls[index]
@@ -149,7 +155,7 @@ class Http:
 
         def build() -> httpx.Request:
             nonlocal size, upload_seconds, started_at
-            request = self._request(method, url, path + query(), body, key, timeout)
+            request = self._request(method, url, path + query(), encode() if encode else body, key, timeout)
             size, upload_seconds, started_at = (
                 len(request.content),
                 request.extensions["upload_seconds"],
@@ -183,7 +189,7 @@ class Http:
         queued_at = time.monotonic()
 
         def start() -> httpx.Request:
-            _slot_seconds.set(_slot_seconds.get() + time.monotonic() - queued_at)
+            count_wait(time.monotonic() - queued_at)
             return build()
 
         return logged_only_at_debug(self.io.send(start))
@@ -269,7 +275,7 @@ class Http:
         limits = {"connect": min(timeout, CONNECT_SECONDS), "read": with_upload, "write": with_upload, "pool": timeout}
         return httpx.Request(
             method,
-            url + path,
+            _parse_url(url + path),
             headers=headers,
             content=content,
             extensions={"timeout": limits, "upload_seconds": with_upload - timeout},
@@ -324,6 +330,11 @@ class Frames:
 
     async def close(self) -> None:
         await self._lines.close()
+
+
+def count_wait(seconds: float) -> None:
+    """Records that the caller has waited behind other requests."""
+    _slot_seconds.set(_slot_seconds.get() + max(seconds, 0))
 
 
 def _request_clock() -> float:

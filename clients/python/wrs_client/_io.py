@@ -28,6 +28,15 @@ class Flag(Protocol):
         """Waits until the flag is set or the time has passed, and clears it. The caller then checks its own condition."""
 
 
+class Signal(Protocol):
+    """A cheaper `Flag`, which is set once. With asyncio, only its own event loop can set it."""
+
+    def set(self) -> None: ...
+
+    async def wait(self, seconds: float | None = None) -> bool:
+        """Returns false if the time has passed. Only then may the caller wait again."""
+
+
 class Lines(Protocol):
     """A streaming response. Unless it is a success, its body has been read."""
 
@@ -54,6 +63,11 @@ class Io(Protocol):
 
     def flag(self) -> Flag:
         """A flag that any thread can set."""
+
+    def signal(self) -> Signal: ...
+
+    async def local[T](self, create: Callable[[], T]) -> T | None:
+        """The one value that the callers of this process or event loop share, or `None` if they cannot wait for each other."""
 
     def spawn(self, job: Coroutine[Any, Any, None], on_end: OnEnd) -> None:
         """Runs `job` concurrently."""

@@ -34,6 +34,32 @@ class _Flag:
                 timer.cancel()
 
 
+class _Signal:
+    def __init__(self) -> None:
+        self._is_set = False
+        self._waiter: asyncio.Future[None] | None = None
+
+    def set(self) -> None:
+        self._is_set = True
+        self._wake()
+
+    def _wake(self) -> None:
+        if self._waiter and not self._waiter.done():
+            self._waiter.set_result(None)
+
+    async def wait(self, seconds: float | None = None) -> bool:
+        if not self._is_set:
+            loop = asyncio.get_running_loop()
+            self._waiter = loop.create_future()
+            timer = None if seconds is None else loop.call_later(seconds, self._wake)
+            try:
+                await self._waiter
+            finally:
+                if timer:
+                    timer.cancel()
+        return self._is_set
+
+
 class _Lines:
     def __init__(self, response: httpx.Response) -> None:
         self.response = response
@@ -55,6 +81,7 @@ class _Pool:
         # Closing the pool must end the streaming responses, so they have a client that is never lent.
         self._streaming: httpx.AsyncClient | None = None
         self.slots = asyncio.Semaphore(REQUESTS_MAX)
+        self.local: Any = None
         self.lifetime = self._close_with_loop()
 
     async def send(self, request: httpx.Request) -> httpx.Response:
@@ -136,6 +163,15 @@ class AsyncIo:
 
     def flag(self) -> _Flag:
         return _Flag()
+
+    def signal(self) -> _Signal:
+        return _Signal()
+
+    async def local[T](self, create: Callable[[], T]) -> T:
+        pool = await self._pool()
+        value: T = pool.local or create()
+        pool.local = value
+        return value
 
     def spawn(self, job: Coroutine[Any, Any, None], on_end: OnEnd) -> None:
         def end(ended: asyncio.Task[None]) -> None:

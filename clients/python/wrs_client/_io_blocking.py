@@ -4,6 +4,7 @@ import contextlib
 import os
 import queue
 import socket
+import sys
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine
@@ -47,6 +48,24 @@ class _Flag:
         self._event.clear()
 
 
+class _Signal:
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._lock.acquire()
+
+    def set(self) -> None:
+        self._lock.release()
+
+    async def wait(self, seconds: float | None = None) -> bool:
+        return self._lock.acquire(timeout=-1 if seconds is None else seconds)
+
+
+def _locks_block_greenlets() -> bool:
+    """After `patch_all(thread=False)`, a greenlet that waits for a lock stops the greenlet that would release it."""
+    monkey = sys.modules.get("gevent.monkey")
+    return bool(monkey and monkey.is_module_patched("socket") and not monkey.is_module_patched("threading"))
+
+
 class _Lines:
     def __init__(self, response: httpx.Response) -> None:
         self.response = response
@@ -86,6 +105,7 @@ class _Pool:
         # Closing the pool must end the streaming responses, so they have a client that is never lent.
         self._streaming: httpx.Client | None = None
         self._creating = threading.Lock()
+        self.local: Any = None
         self.slots = _Slots(REQUESTS_MAX) if is_limited else contextlib.nullcontext()
 
     def send(self, request: httpx.Request) -> httpx.Response:
@@ -159,6 +179,18 @@ class BlockingIo:
 
     def flag(self) -> _Flag:
         return _Flag()
+
+    def signal(self) -> _Signal:
+        return _Signal()
+
+    async def local[T](self, create: Callable[[], T]) -> T | None:
+        if _locks_block_greenlets():
+            return None
+        pool = self._pool()
+        # If two threads race here, one call merely shares nothing.
+        value: T = pool.local or create()
+        pool.local = value
+        return value
 
     def spawn(self, job: Coroutine[Any, Any, None], on_end: OnEnd) -> None:
         try:

@@ -1,35 +1,47 @@
 """Publishes one message to one or many channels."""
 
 import base64
+import contextlib
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any
 
+from ._batch import MESSAGES_MAX, Entry, Receipt, read_results
 from ._delivery import Delivery, retry_pending, send_attempt
-from ._errors import RelayError
+from ._errors import NotSent, RelayError
 from ._http import Http, duration, present, to_json
-from ._values import Duration, Id, Time, due_time, optional, to_finite_seconds, to_flag, to_id, to_text
+from ._segments import check_segment
+from ._sharing import attempt_shared
+from ._values import (
+    Duration,
+    Id,
+    Time,
+    due_time,
+    is_list,
+    optional,
+    to_finite_seconds,
+    to_flag,
+    to_id,
+    to_list,
+    to_text,
+)
 
-CHANNELS_PER_REQUEST = 1000
 
-
-@dataclass(frozen=True)
-class Receipt:
-    """`cursor` is the position of a message or the id of a task. A channel without a history has none."""
-
-    cursor: str | None
-    clients: int
+def to_destination(channel: Any) -> str | list[str]:
+    # The server refuses the names of a list one by one, so that a bad name does not keep the message from the others.
+    return check_segment(channel) if isinstance(channel, str) or not is_list(channel) else to_list("channels", channel)
 
 
 def encode(
     data: Any,
-    name: str | None,
-    user: Id | None,
-    key: Id | None,
-    delay: Duration | None,
-    at: Time | None,
-    group: Id | None,
-    replace: bool,
+    name: str | None = None,
+    user: Id | None = None,
+    key: Id | None = None,
+    delay: Duration | None = None,
+    at: Time | None = None,
+    group: Id | None = None,
+    replace: bool = False,
+    traceparent: str | None = None,
+    tracestate: str | None = None,
 ) -> dict[str, Any]:
     """A message for `POST /messages`, without its channels."""
     message = present(
@@ -44,60 +56,61 @@ def encode(
     )
     if optional(to_flag, "replace", replace):
         message["replace"] = True
+    trace = {
+        "traceparent": optional(to_text, "traceparent", traceparent),
+        "tracestate": optional(to_text, "tracestate", tracestate),
+    }
+    if trace["traceparent"]:
+        message |= present(trace)
     if isinstance(data, bytes | bytearray | memoryview):
         return message | {"type": "binary", "data": base64.b64encode(data).decode()}
     return message | {"data": data if isinstance(data, str) else to_json(data)}
 
 
 async def publish_one(http: Http, channel: str, message: dict[str, Any]) -> Receipt:
-    """This frequent case skips the splitting that a list of channels needs."""
-    delivery = Delivery()
-
-    async def attempt() -> None:
-        try:
-            delivery.record((await _send(http, {channel: delivery}, keyed))[0])
-        except RelayError as error:
-            delivery.record(error)
-
-    with http.publishers.borrow() as publisher:
-        keyed = message if "key" in message else message | {"key": publisher.next_key()}
-        await retry_pending(http, [delivery], attempt)
-    outcome: Receipt | RelayError = delivery.outcome
+    """Shares its requests with concurrent calls."""
+    with _key_for(http, message) as key:
+        entry = Entry(channel, message | {"key": key})
+        await retry_pending(http, [entry], lambda: attempt_shared(http, entry))
+    outcome: Receipt | RelayError = entry.outcome
     if isinstance(outcome, RelayError):
         raise outcome
     return outcome
 
 
-async def publish_many(http: Http, channels: Sequence[str], message: dict[str, Any]) -> list[Receipt]:
+async def publish_to_each(http: Http, channels: Sequence[str], message: dict[str, Any]) -> list[Receipt]:
     """A channel that is listed twice gets the message once."""
-    outcomes = await _deliver(http, channels, message)
+    deliveries = {channel: Delivery() for channel in channels}
+    with _key_for(http, message) as key:
+        keyed = message | {"key": key}
+        await retry_pending(http, list(deliveries.values()), lambda: _attempt(http, deliveries, keyed))
+    result = summarize(channels, {channel: delivery.outcome for channel, delivery in deliveries.items()})
+    if isinstance(result, RelayError):
+        raise result
+    return result
+
+
+def summarize(channels: Sequence[str], outcomes: dict[str, Receipt | RelayError]) -> list[Receipt] | RelayError:
+    """The result of a message to a list of channels."""
     if failed := {channel: outcome for channel, outcome in outcomes.items() if isinstance(outcome, RelayError)}:
         channel, first = next(iter(failed.items()))
         text = f"The message was not confirmed for {len(failed)} of {len(outcomes)} channels. The first is {channel}: {first}"
-        summary = RelayError(
-            text,
-            first.status,
-            first.code,
-            first.retry_after,
-            is_uncertain=any(error.is_uncertain for error in failed.values()),
-        )
+        is_uncertain = any(error.is_uncertain for error in failed.values())
+        kind = NotSent if isinstance(first, NotSent) and not is_uncertain else RelayError
+        summary = kind(text, first.status, first.code, first.retry_after, is_uncertain=is_uncertain)
         summary.failed = failed
-        raise summary
+        return summary
     return [receipt for channel in channels if isinstance(receipt := outcomes[channel], Receipt)]
 
 
-async def _deliver(http: Http, channels: Sequence[str], message: dict[str, Any]) -> dict[str, Receipt | RelayError]:
-    deliveries = {channel: Delivery() for channel in channels}
-    with http.publishers.borrow() as publisher:
-        keyed = message if "key" in message else message | {"key": publisher.next_key()}
-        await retry_pending(http, list(deliveries.values()), lambda: _attempt(http, deliveries, keyed))
-    return {channel: delivery.outcome for channel, delivery in deliveries.items()}
+def _key_for(http: Http, message: dict[str, Any]) -> contextlib.AbstractContextManager[str]:
+    return contextlib.nullcontext(message["key"]) if "key" in message else http.publishers.next_key()
 
 
 async def _attempt(http: Http, deliveries: dict[str, Delivery], message: dict[str, Any]) -> None:
     """Covers only the channels that are pending, and stops at the first request that fails as a whole."""
     pending = [(channel, delivery) for channel, delivery in deliveries.items() if delivery.is_pending]
-    size = CHANNELS_PER_REQUEST
+    size = MESSAGES_MAX
     while pending:
         # `resent` covers a whole request, and must not make the server doubt a first attempt.
         is_resent = pending[0][1].is_resent
@@ -128,13 +141,4 @@ async def _send(http: Http, channels: dict[str, Delivery], message: dict[str, An
     response = await send_attempt(
         http, "/messages", {"messages": [message | {"channels": list(channels)}]}, list(channels.values())
     )
-    results: list[Receipt | RelayError] = []
-    for channel, result in zip(channels, response["data"], strict=True):
-        if result["status"] >= 300:
-            # The response explains only its first failure.
-            is_first = result is next(each for each in response["data"] if each["status"] >= 300)
-            text = response["message"] if is_first else f"{channel} has refused the message with {result['status']}."
-            results.append(RelayError(text, result["status"], result.get("code"), result.get("retryAfter", 0)))
-        else:
-            results.append(Receipt(result.get("cursor"), result.get("clients", 0)))
-    return results
+    return read_results(response, list(channels))

@@ -68,7 +68,7 @@ class _Block:
         self._options = options
         self._process = os.getpid()
         self._resources = contextlib.ExitStack()
-        publisher = self._resources.enter_context(http.publishers.borrow())
+        publisher = self._resources.enter_context(http.stream_publishers.borrow())
         self._channel = StreamChannel(http, options.channel, publisher, options.has_lost_task)
         is_job = options.task is not None or options.last_attempt is not None
         self._sender = StreamSender(http.io, self._channel, cancelled, options.interval, is_job)
