@@ -185,7 +185,9 @@ def effect_of(caplog, monkeypatch):
             raise
         except RelayError:
             effect = requests
-        return json.dumps(effect).replace(".123000+00:00", ".123Z")
+        text = json.dumps(effect).replace(".123000+00:00", ".123Z")
+        # The first request asks for as many tasks as processes have started by then.
+        return re.sub(r'(limit\\":)\d+', r"\g<1>1", text) if given.get("processes") else text
 
     with respx.mock(assert_all_called=False) as mock:
         mock.route(host="wrs.invalid").mock(side_effect=refuse)

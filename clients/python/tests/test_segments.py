@@ -29,6 +29,7 @@ SEGMENTS = {
     "channel",
     "queue",
     "cursor",
+    "publish_many.messages",
     "feed",
     "create_feed.name",
     "follow_feed.name",
@@ -104,6 +105,8 @@ def call(request):
             }
             arguments |= {name: text} | ({"handler": print, "stop": threading.Event()} if method == "work" else {})
             arguments |= {each: [arguments[each]] for each in ("channels", "events") if each in arguments}
+            if method == "publish_many":
+                arguments = {"messages": [{"channel": text, "data": "text"}]}
             if request.param == "blocking":
                 return call_blocking(relay, method, arguments)
             return loop.run_until_complete(call_async(relay, method, arguments))

@@ -61,7 +61,7 @@ def _is_local(host: str) -> bool:
 
 class _NoCookies(httpx.Cookies):
     def extract_cookies(self, response: httpx.Response) -> None:
-        """The package never sends cookies, and looking for them takes a tenth of a request's CPU time."""
+        """The package never sends cookies, and looking for them is slow."""
 
 
 def _without_cookies[C: (httpx.Client, httpx.AsyncClient)](client: C) -> C:

@@ -38,7 +38,7 @@ Needs = Literal["json", "success", "data"]
 _encoder = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
 # The total time that the current thread or asyncio task has waited for request slots.
 _slot_seconds = contextvars.ContextVar("wrs_client.slot_seconds", default=0.0)
-# Parsing takes longer than the rest of building a request, and publishers and workers repeat a few URLs.
+# Parsing is slow, and publishers and workers repeat a few URLs.
 _parse_url = functools.lru_cache(maxsize=64)(httpx.URL)
 
 
@@ -109,10 +109,11 @@ class Http:
         self._upload_rate = UploadRate()
         self._foreign_log = ForeignLog()
         self._expected_warnings: tuple[str, ...] = ()
-        self._headers = {
+        headers = {
             "User-Agent": "wrs-client-python",
             **({"Authorization": f"Bearer {token.strip()}"} if token else {}),
         }
+        self._headers = {url: httpx.Headers({"Host": _parse_url(url).netloc.decode(), **headers}) for url in urls}
 
     @property
     def endpoint(self) -> Endpoint:
@@ -261,25 +262,28 @@ class Http:
         return Frames(lines, url + path, lambda: self._node(index, in_loop=True))
 
     def _request(self, method: str, url: str, path: str, body: Any, key: str | None, timeout: float) -> httpx.Request:
-        headers = self._headers if key is None else self._headers | {"Idempotency-Key": key}
-        content = None
-        if body is not None:
-            headers, content = (
-                headers
-                | {"Content-Type": "application/x-ndjson" if isinstance(body, JsonLines) else "application/json"},
-                body if isinstance(body, Encoded) else to_json(body).encode(),
-            )
+        content = b"" if body is None else body if isinstance(body, Encoded) else to_json(body).encode()
         timeout = min(timeout, self.timeout_max)
         # The last write returns before the upload has ended, so the wait for the response needs that time too.
-        with_upload = min(timeout + self._upload_rate.seconds_for(len(content or b"")), self.timeout_max)
+        with_upload = min(timeout + self._upload_rate.seconds_for(len(content)), self.timeout_max)
         limits = {"connect": min(timeout, CONNECT_SECONDS), "read": with_upload, "write": with_upload, "pool": timeout}
-        return httpx.Request(
+        # With a stream, httpx leaves the headers as they are. Completing them is most of the cost of building a request.
+        request = httpx.Request(
             method,
             _parse_url(url + path),
-            headers=headers,
-            content=content,
+            headers=self._headers[url],
+            stream=httpx.ByteStream(content),
             extensions={"timeout": limits, "upload_seconds": with_upload - timeout},
         )
+        if body is not None:
+            is_lines = isinstance(body, JsonLines)
+            request.headers["Content-Type"] = "application/x-ndjson" if is_lines else "application/json"
+        if body is not None or request.method in ("POST", "PUT", "PATCH"):
+            request.headers["Content-Length"] = str(len(content))
+        if key is not None:
+            request.headers["Idempotency-Key"] = key
+        request.read()
+        return request
 
     @contextlib.contextmanager
     def _node(self, index: int, in_loop: bool) -> Iterator[str]:
