@@ -114,10 +114,10 @@ function adviceOn(name, known) {
 }
 
 /**
- * Returns the converted options, or throws. An unknown one is only logged, because programs that pass one work.
+ * Returns the converted options, or throws. An unknown one is only logged, because programs that pass one work, unless `isStrict`.
  * @template {Call} C @param {C} call @param {unknown} options @returns {Options<C>}
  */
-export function readOptions(call, options) {
+export function readOptions(call, options, isStrict = false) {
   /** @type {Record<string, (name: string, value: unknown) => unknown>} */
   const kinds = OPTIONS[call];
   if (!isPlainObject(options)) {
@@ -131,8 +131,7 @@ export function readOptions(call, options) {
     } else if (OPEN_ENDED.includes(call)) {
       read[name] = value;
     } else if (value !== undefined) {
-      // `new Release({ seconds: 30 })` would run its task again at once, without end.
-      if (call === 'new Release') {
+      if (isStrict) {
         throw new TypeError(`${call} has no option "${name}". Its options are ${Object.keys(kinds).join(', ')}.`);
       }
       warnOnce(`${call} ignores the unknown option "${name}". ${adviceOn(name, Object.keys(kinds))}`);

@@ -1,8 +1,9 @@
 // The client. types.d.ts documents its methods.
 import { checkPath } from '../src/segments.js';
-import { Batcher, encodeMessage } from './batcher.js';
+import { Batcher } from './batcher.js';
 import { Feed, follow, loadHistory, loadOccupancy } from './follow.js';
 import { Http, RelayError, channelPath, checkName, duration, encodeSegment } from './http.js';
+import { firstFailure, readItems, toMessage, unreadable } from './messages.js';
 import { readOptions } from './options.js';
 import { payload } from './payload.js';
 import { BadName, ForeignResponse } from './responses.js';
@@ -15,7 +16,7 @@ import { isList, isPlainObject, optional, toFiniteSeconds, toId, toList, toText 
 import { Worker, checkHandler } from './worker.js';
 
 /** @import { Span } from './tracing.js' */
-/** @import { Duration, FollowOptions, Id, PublishOptions, RelayOptions, StreamOptions, StreamWriter, Task, WorkOptions } from './types.js' */
+/** @import { Duration, FollowOptions, Id, OutgoingMessage, PublishOptions, RelayOptions, StreamOptions, StreamWriter, Task, WorkOptions } from './types.js' */
 
 /** @param {Map<string, RelayError>} failed @param {number} total */
 function summarize(failed, total) {
@@ -70,26 +71,10 @@ export class Relay {
 
   /** @param {string | string[]} channel @param {unknown} data @param {PublishOptions} options @param {Span} [span] @returns {Promise<any>} */
   async #publish(channel, data, options, span) {
-    const { name, user, key, delay, at, group, replace, traceparent, tracestate } = readOptions('publish', options);
-    const trace = traceparent ? { traceparent, tracestate } : span?.traceContext();
-    /** @param {{ type?: string, data: string }} content */
-    const toMessage = (content) =>
-      encodeMessage({
-        type: content.type,
-        data: content.data,
-        name,
-        user,
-        key,
-        delay: duration(delay),
-        at,
-        group,
-        replace: replace || undefined,
-        ...trace,
-      });
+    const read = readOptions('publish', options);
     // The server refuses the names of a list one by one, so that a bad name does not keep the message from the others.
     if (!Array.isArray(channel)) checkName(channel);
-    const content = payload(data);
-    const message = 'then' in content ? content.then(toMessage) : toMessage(content);
+    const message = toMessage(payload(data), read, span);
     if (!Array.isArray(channel)) {
       const [{ outcome }] = await this.#publisher.publishInNamespace([channel], message);
       if (outcome instanceof RelayError) throw outcome;
@@ -101,6 +86,33 @@ export class Relay {
     );
     if (failed.size) throw summarize(failed, results.size);
     return channel.map((each) => results.get(each));
+  }
+
+  /** @param {Iterable<OutgoingMessage>} messages @returns {Promise<any[]>} */
+  async publishMany(messages) {
+    const items = readItems(messages);
+    if (!items.length) return [];
+    const span = tracer()?.startSend(items.map(({ channel }) => channel));
+    const send = () =>
+      Promise.all(
+        items.map(({ channel, content, options }) => {
+          const message = toMessage(content, options, span);
+          return this.#publisher
+            .publishInNamespace([channel], message)
+            .then(([{ outcome }]) => outcome, 'then' in message ? unreadable : undefined);
+        }),
+      );
+    try {
+      const results = await (span ? span.run(send) : send());
+      const failure = firstFailure(results);
+      if (failure) throw failure;
+      return results;
+    } catch (error) {
+      span?.fail(error);
+      throw error;
+    } finally {
+      span?.end();
+    }
   }
 
   /** @template T @param {string} channel @param {(out: StreamWriter) => T | Promise<T>} block @param {StreamOptions} options */

@@ -9,6 +9,8 @@ export class RelayError extends Error {
   name = 'RelayError';
   /** @type {Map<string, RelayError>} */
   failed = new Map();
+  /** @type {(import('./types.js').Receipt | RelayError)[]} */
+  results = [];
 
   /** @param {string} message @param {string | null} code */
   constructor(message, status = 0, code = null, retryAfter = 0) {

@@ -167,6 +167,12 @@ export interface PublishOptions {
   tracestate?: string | null;
 }
 
+/** One message of `publishMany`. */
+export interface OutgoingMessage extends PublishOptions {
+  channel: string;
+  data: {} | null;
+}
+
 /** No method waits. Once `signal` is aborted, each throws its `reason`. */
 export interface StreamWriter {
   /** Appends text. Throws `RangeError` beyond 8 MiB of unsent text and events. */
@@ -231,6 +237,11 @@ export class Relay {
   publish(channel: string, data: {} | null, options?: PublishOptions): Promise<Receipt>;
   /** Publishes to each channel. If some still fail after the retries, the error lists them in `failed`, and the others have the message. */
   publish(channels: List, data: {} | null, options?: PublishOptions): Promise<Receipt[]>;
+  /**
+   * Publishes different messages in few requests, in order for each channel. Nothing is sent if one has an invalid argument. It is not atomic:
+   * if some fail, it rejects with the error of the first, whose `results` show which others were published.
+   */
+  publishMany(messages: Iterable<OutgoingMessage>): Promise<Receipt[]>;
   /** Runs `block`, sends what it writes, and closes the stream with its result. Resolves to that result, or to undefined after Stop. */
   stream<T>(channel: string, block: (out: StreamWriter) => T | Promise<T>, options?: StreamOptions): Promise<T | undefined>;
   /** Returns the stored messages, by default `all`, without waiting for new ones. */
@@ -290,6 +301,8 @@ export class RelayError extends Error {
   readonly isUncertain: boolean;
   /** After a publish to a list, the channels that have failed. */
   readonly failed: Map<string, RelayError>;
+  /** After `publishMany`, the receipt or the error of each message. */
+  readonly results: (Receipt | RelayError)[];
 }
 
 /**

@@ -81,6 +81,10 @@ const BACKEND = {
     [(relay, text) => relay.publish(text, '')],
     [(relay, text) => relay.publish([text], ''), (relay, text) => relay.publish('a:b', text, options(text))],
   ],
+  publishMany: [
+    [(relay, channel) => relay.publishMany([{ channel, data: '' }])],
+    [(relay, text) => relay.publishMany([{ channel: 'a:b', data: text, ...options(text) }])],
+  ],
   stream: [[(relay, text) => relay.stream(text, () => {})]],
   closeStream: [[(relay, text) => relay.closeStream(text)], [(relay, error) => relay.closeStream('a:b', { error })]],
   history: [[(relay, text) => relay.history(text)], [(relay, text) => relay.history('a:b', { since: noList(text) })]],

@@ -38,6 +38,18 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
   }
   const lease = async (jobs) => (await server.relay.request('POST', `/channels/${jobs}/leases?limit=10`)).data;
 
+  test('publishMany has one span, which a message can replace with its own context', async () => {
+    const [channel, traceparent] = [unique('jobs'), `00-${'1'.repeat(32)}-${'2'.repeat(16)}-01`];
+    await server.relay.publishMany([{}, { traceparent }, {}].map((options) => ({ channel, data: '', ...options })));
+    const [send, ...others] = spans('send');
+    exporter.reset();
+    assert.deepEqual([send.attributes['messaging.batch.message_count'], others], [3, []]);
+    assert.deepEqual(
+      (await lease(channel)).map((task) => task.traceparent.split('-')[2]),
+      [idOf(send), '2'.repeat(16), idOf(send)],
+    );
+  });
+
   test('each attempt is a child of the publish', async () => {
     const jobs = unique('jobs');
     const [caller, { cursor }] = await tracer.startActiveSpan('sign up', async (span) => [
