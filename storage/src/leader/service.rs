@@ -180,12 +180,16 @@ impl Leader {
     fn on_take(&mut self, take: Take, waits: bool) {
         let Take { shard, ticket, channel, .. } = take;
         if take.acks.is_none() && take.limit == 0 {
-            return self.outbox.send(shard, Response::Tasks { ticket, tasks: Vec::new() });
+            self.outbox.send(shard, Response::Tasks { ticket, tasks: Vec::new() });
+            if let Some(worker) = take.details.worker {
+                self.takes.cancel_worker(channel, worker, &mut self.outbox);
+            }
+            return;
         }
         if take.acks.is_none() && !waits {
             self.reads.push(shard, Read { ticket, channel, query: Query::EndTake });
         }
-        self.takes.push(take);
+        self.takes.push(take, waits);
     }
 
     #[inline]

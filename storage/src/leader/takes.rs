@@ -82,6 +82,8 @@ pub(super) struct Takes {
     next_id: u64,
     pending: BTreeMap<u64, Pending>,
     ids: BTreeMap<(ShardAddr, u64), u64>,
+    /// The ids of the takes that may wait, by the name of their worker.
+    by_worker: BTreeSet<(ChannelKey, String, u64)>,
     lines: BTreeMap<ChannelKey, ChannelTakes>,
     /// The channels whose takes may be served now.
     woken: BTreeSet<ChannelKey>,
@@ -92,7 +94,7 @@ pub(super) struct Takes {
 }
 
 impl Takes {
-    pub(super) fn push(&mut self, take: Take) {
+    pub(super) fn push(&mut self, take: Take, waits: bool) {
         let (id, shard, channel) = (self.next_id, take.shard, take.channel);
         if *self.ids.entry((shard, take.ticket)).or_insert(id) == id {
             self.next_id += 1;
@@ -101,6 +103,9 @@ impl Takes {
                 line.acking.push((shard, id));
             } else {
                 line.waiting.entry(shard).or_default().insert(id);
+                if waits && let Some(worker) = &take.details.worker {
+                    self.by_worker.insert((channel, worker.clone(), id));
+                }
             }
             self.pending.insert(id, Pending { take, is_cancelled: has_acks, claim: None, acked: None });
             self.woken.insert(channel);
@@ -239,6 +244,18 @@ impl Takes {
         }
     }
 
+    /// Cancels the waiting takes of a worker, on all shards. Names need not be unique, because a worker whose wait ends early asks again.
+    pub(super) fn cancel_worker(&mut self, channel: ChannelKey, worker: String, outbox: &mut Outbox) {
+        let named = self.by_worker.range((channel, worker.clone(), 0)..=(channel, worker, u64::MAX));
+        let tickets: Vec<(ShardAddr, u64)> = named
+            .filter_map(|(_, _, id)| self.pending.get(id))
+            .map(|pending| (pending.take.shard, pending.take.ticket))
+            .collect();
+        for (shard, ticket) in tickets {
+            self.cancel(shard, ticket, outbox);
+        }
+    }
+
     pub(super) fn on_acked(&mut self, id: u64, results: Vec<Result<(), Refusal>>) {
         if let Some(pending) = self.pending.get_mut(&id) {
             pending.acked = Some(results);
@@ -269,9 +286,12 @@ impl Takes {
     }
 
     fn remove(&mut self, id: u64) -> Option<Pending> {
-        let pending = self.pending.remove(&id)?;
+        let mut pending = self.pending.remove(&id)?;
         let Take { shard, ticket, channel, .. } = pending.take;
         self.ids.remove(&(shard, ticket));
+        if let Some(worker) = pending.take.details.worker.take() {
+            self.by_worker.remove(&(channel, worker, id));
+        }
         let line = self.lines.get_mut(&channel)?;
         line.remove(shard, id);
         if pending.take.acks.is_some() {

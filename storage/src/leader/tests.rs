@@ -67,6 +67,12 @@ impl Node {
         self.leader.on_request(shard, Request::Take { ticket, channel: CHANNEL, limit, lease_ms: None, waits });
     }
 
+    fn take_as(&mut self, worker: &str, shard: ShardAddr, ticket: u64, limit: u32, waits: bool) {
+        let details = TakeDetails { worker: Some(worker.to_owned()), results: Vec::new() };
+        let take = Request::TakeWith { ticket, channel: CHANNEL, limit, lease_ms: None, waits, acks: None, details };
+        self.leader.on_request(shard, take);
+    }
+
     fn poll(&mut self) {
         self.leader.poll(self.now, &mut self.machine, &mut self.rows).unwrap();
     }
@@ -275,6 +281,37 @@ fn a_take_whose_lease_finds_nothing_keeps_its_place_unless_it_was_cancelled() {
     node.apply(&entries);
     assert_eq!(node.responses(), ["A2 []"]);
     node.append(messages(QUEUE, 1, 1));
+    assert_eq!(node.responses(), ["A1 [1]"]);
+}
+
+#[test]
+fn a_take_for_no_tasks_cancels_only_the_waiting_takes_of_its_worker() {
+    let mut node = Node::new();
+    node.take_as("stopping", A, 1, 1, true);
+    node.take_as("other", A, 2, 1, true);
+    node.take(A, 3, 1, true);
+    assert_eq!(node.responses(), NONE);
+    node.take_as("stopping", B, 1, 0, false);
+    let mut responses = node.responses();
+    responses.sort();
+    assert_eq!(responses, ["A1 []", "B1 []"]);
+    node.append(messages(QUEUE, 3, 1));
+    assert_eq!(node.responses(), ["A2 [1]", "A3 [2]"]);
+    // Its empty response would claim that no task is ready.
+    node.take_as("stopping", A, 4, 1, false);
+    node.take_as("stopping", B, 2, 0, false);
+    assert_eq!(node.responses(), ["B2 []", "A4 [3]"]);
+}
+
+#[test]
+fn a_stopping_worker_still_gets_the_tasks_whose_lease_is_proposed() {
+    let mut node = Node::new();
+    node.take_as("stopping", A, 1, 1, true);
+    node.append(messages(QUEUE, 1, 1));
+    let entries = node.propose();
+    node.take_as("stopping", B, 1, 0, false);
+    assert_eq!(node.leader.take_responses(), [(B, Response::Tasks { ticket: 1, tasks: Vec::new() })]);
+    node.apply(&entries);
     assert_eq!(node.responses(), ["A1 [1]"]);
 }
 

@@ -148,7 +148,8 @@ pub enum Request {
     UseFormat5,
     /// The shard's clock, in milliseconds since 1970. The partition derives its wall clock from these reports.
     ReportClock(u64),
-    /// Like `AckAndTake` if it has `acks`, and otherwise like `Take`.
+    /// Like `AckAndTake` if it has `acks`, and otherwise like `Take`. Without `acks`, a `limit` of 0 cancels the waiting takes of
+    /// the same worker and channel. A leader of 0.11 lets them wait.
     TakeWith {
         ticket: u64,
         channel: ChannelKey,
