@@ -15,8 +15,11 @@ import { isSuspect, postponement, quarantine } from './quarantine.js';
 /** @typedef {{ delay?: string, at?: string, [option: string]: unknown }} OutcomeOptions */
 /** @typedef {{ action: 'ack' | 'nack' | 'release', options: OutcomeOptions, result?: string }} Outcome `result` is JSON. */
 
-// A request for tasks is never abandoned, because a lost response costs an attempt. So this is how long an idle worker takes to stop.
+// A request for tasks is never abandoned, because a lost response costs an attempt. A stopping worker asks the server to end the wait
+// instead. A server of 0.11 ignores that, so this is how long an idle worker then takes to stop.
 const WAIT = '2s';
+// The request to end the wait can overtake the poll, so it is repeated after this time, which doubles.
+const END_WAIT_SECONDS = 0.02;
 // The time between two polls that must not wait at the server.
 const SHORT_POLL_SECONDS = 0.25;
 const LEASES_MAX = 1000;
@@ -47,6 +50,8 @@ export class Slots {
   #reserved = 0;
   #ackRequests = 0;
   #isPolling = false;
+  /** Aborted when the latest poll that waits at the server has ended. @type {AbortController | undefined} */
+  #waiting;
   #hasPolled = false;
   #isScheduled = false;
   /** Present while polls fail, as on a draining node. @type {Backoff | undefined} */
@@ -82,16 +87,20 @@ export class Slots {
 
   /** Ends after a stop or a failure, once all handlers have ended or are stuck, and the results are reported. */
   async run() {
+    const onStop = () => this.#endWait();
+    this.#stop.addEventListener('abort', onStop);
     await new Promise((resolve) => {
       this.#onStopped = () => resolve(null);
       this.#advance();
     });
+    this.#stop.removeEventListener('abort', onStop);
     if (this.#failure) throw this.#failure.error;
   }
 
   /** Stops leasing, and makes `run` throw `error`. @param {unknown} error */
   fail(error) {
     this.#failure ??= { error };
+    this.#endWait();
   }
 
   /** Like `fail`, and `run` no longer waits for the handler of `task`. @param {Leased} task @param {Error} error */
@@ -158,14 +167,29 @@ export class Slots {
     if (!limit) return 0;
     this.#reserved += limit;
     quarantine.beginRequest();
+    const waiting = wait ? new AbortController() : undefined;
+    this.#waiting = waiting;
     try {
       // The name is not in the query, which would no longer match an application's mock of this route.
       const { data, keep } = await this.#post(this.#path, { limit, wait, for: duration(seconds), worker: this.#name });
       this.#startAll(data, seconds, keep);
       return data.length;
     } finally {
+      // The default reason is an exception, whose stack trace is slow to build.
+      waiting?.abort(null);
       this.#reserved -= limit;
       quarantine.endRequest();
+    }
+  }
+
+  /** Makes the server respond to the waiting poll now. A failure only means that the poll ends later. */
+  async #endWait() {
+    const stop = this.#waiting?.signal;
+    this.#waiting = undefined;
+    const body = { acks: [], limit: 0, worker: this.#name };
+    for (let seconds = END_WAIT_SECONDS; stop && !stop.aborted; seconds *= 2) {
+      await this.#http.send('POST', this.#path, body, { needs: 'data', stop }).catch(() => {});
+      await sleep(seconds, stop);
     }
   }
 

@@ -1,7 +1,9 @@
 """Leases tasks, and acknowledges finished ones in batches, where possible in the same request."""
 
 import collections
+import contextlib
 import functools
+import math
 import time
 from collections.abc import Callable
 from typing import Protocol
@@ -28,6 +30,8 @@ UNBATCHED_SECONDS = 10
 FALLBACK_LEASE_SECONDS = 30
 # The time between requests for tasks while they may not wait.
 RECHECK_SECONDS = 0.5
+# The request to end a wait can overtake the poll, so it is repeated after this time, which doubles.
+END_WAIT_SECONDS = 0.02
 
 Batch = dict[Attempt, Outcome]
 
@@ -64,6 +68,8 @@ class Fetcher:
         self._backoff = Backoff()
         self._paused_until = 0.0
         self._unbatched_until = 0.0
+        self._end_wait_at = 0.0
+        self._end_wait_seconds = END_WAIT_SECONDS
 
     @property
     def lease_seconds(self) -> float:
@@ -86,6 +92,13 @@ class Fetcher:
         while self._acks:
             attempt, ack, _ = self._acks.popleft()
             self._listener.ack_singly(attempt, ack)
+
+    def end_wait(self, now: float) -> None:
+        """A stopping worker calls this in each round. A failure only means that the poll ends later."""
+        if self._is_polling and now >= self._end_wait_at:
+            self._end_wait_at = math.inf
+            with contextlib.suppress(RuntimeError):
+                self._sender.send(self._requests.end_wait, self._on_end_wait)
 
     def advance(self, now: float, free_slots: int) -> None:
         """Sends the requests that are due. `free_slots` can be negative."""
@@ -167,6 +180,10 @@ class Fetcher:
         finally:
             # The response's suspects must be known first, or another worker could start its own beside them.
             suspects.end_request(self)
+
+    def _on_end_wait(self, _: Exception | None) -> None:
+        self._end_wait_at = time.monotonic() + self._end_wait_seconds
+        self._end_wait_seconds *= 2
 
     def _on_acked(self, batch: Batch, result: Leased | Exception) -> None:
         """The single acks that follow an error retry, and log their failures."""

@@ -11,8 +11,11 @@ from .._io_blocking import run
 from .failure import error_text
 from .outcome import ACK_WITHOUT_RESULT, Outcome
 
-# A request for tasks is not abandoned, because a lost response costs an attempt. So this is how long an idle worker takes to stop.
+# A request for tasks is not abandoned, because a lost response costs an attempt. A stopping worker calls `end_wait` instead.
+# A server of 0.11 ignores that, so this is how long an idle worker then takes to stop.
 WAIT = "2s"
+# By then, the wait has ended by itself.
+END_WAIT_TIMEOUT = 2
 # The worker can do without the queue's setting, so it does not wait for it as long as for other responses.
 SETTING_SECONDS = 5
 # A queue without `keep` would repeat this in every response. The fetcher warns once if results are not stored.
@@ -79,6 +82,11 @@ class Requests:
         results = response.get("acks") or ()
         confirmed = [result.get("type") == "ok" for result in results] if len(results) == len(acks) else None
         return Leased(list(response["data"]), time.monotonic(), confirmed, "keep" in response)
+
+    def end_wait(self) -> None:
+        """Makes the server respond now to this worker's waiting request for tasks."""
+        body = {"acks": [], "limit": 0, "worker": self._worker}
+        run(self._http.send("POST", channel_path(self._queue, "leases"), body, timeout=END_WAIT_TIMEOUT, needs="data"))
 
     def extend(self, lease: str, seconds: float, timeout: float) -> float:
         """Returns the earliest time at which the lease can now expire."""

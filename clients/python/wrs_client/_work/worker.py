@@ -153,6 +153,7 @@ class Worker:
         # This comes after the handlers' results, because a handler may set `stop` just before it returns.
         if self._must_stop():
             self._fetcher.flush()
+            self._fetcher.end_wait(now)
             return
         if self._waiting_suspect and suspects.begin_run(now):
             suspect, self._waiting_suspect = self._waiting_suspect, None
