@@ -12,6 +12,7 @@ import { JsonText, RelayError } from './http.js';
 import { KEY_LENGTH_MAX, UNSETTLED_MAX } from './keys.js';
 
 /** @import { Http } from './http.js' */
+/** @import { Publisher } from './keys.js' */
 /** @import { Receipt } from './types.js' */
 /** @typedef {{ fields: string, size: number, hasKey: boolean, group?: string | number }} Message `fields` is JSON without its braces. */
 /** @typedef {{ deliveries: ChannelDelivery[], room: number, window: number, isFailing: boolean, done: Promise<void> }} Batch */
@@ -37,7 +38,8 @@ const SEPARATE_REQUESTS_MAX = 32;
 const namespaceOf = (channel) => /^[^:]*:/.exec(channel)?.[0] ?? '';
 
 /** What a message for one channel adds to a request. @param {{ message: Message, channel: string }} delivery */
-const sizeOf = ({ message, channel }) => message.size + Buffer.byteLength(JSON.stringify([channel])) + ENVELOPE_BYTES;
+export const sizeOf = ({ message, channel }) =>
+  message.size + Buffer.byteLength(JSON.stringify([channel])) + ENVELOPE_BYTES;
 const totalSize = (/** @type {ChannelDelivery[]} */ deliveries) =>
   deliveries.reduce((sum, delivery) => sum + sizeOf(delivery), 0);
 
@@ -56,7 +58,7 @@ export function encodeMessage(message) {
 }
 
 /** @extends {Delivery<Receipt>} */
-class ChannelDelivery extends Delivery {
+export class ChannelDelivery extends Delivery {
   /** Lets the caller continue before the rest of the batch has ended. @type {((value?: unknown) => void) | undefined} */
   release;
   /** Set once the batcher of a full group has taken over. Resolves to the finished delivery. @type {Promise<ChannelDelivery> | undefined} */
@@ -82,6 +84,12 @@ class ChannelDelivery extends Delivery {
   /** Deliveries with the same value count towards the same `groupSize`. A user's tasks without a group share one. */
   get quota() {
     return this.lane ?? this.channel;
+  }
+
+  /** @param {Publisher} publisher */
+  ensureKey(publisher) {
+    if (!this.message.hasKey) this.message.fields += `,"key":"${publisher.nextKey()}"`;
+    this.message.hasKey = true;
   }
 }
 
@@ -204,10 +212,7 @@ export class Batcher {
   async #deliver(deliveries, size, since) {
     deliveries = this.#moveFullGroups(deliveries);
     const publisher = this.#http.publishers.borrow();
-    for (const { message } of deliveries) {
-      if (!message.hasKey) message.fields += `,"key":"${publisher.nextKey()}"`;
-      message.hasKey = true;
-    }
+    for (const delivery of deliveries) delivery.ensureKey(publisher);
     /** @type {number | undefined} */
     let progressAt = since;
     const attempt = async (/** @type {ChannelDelivery[]} */ pending) => {
@@ -279,10 +284,8 @@ export class Batcher {
         new JsonText(`{"messages":[${messages}]}`),
         deliveries,
       );
-      // The response explains only its first failure.
-      const explained = response.data.findIndex((/** @type {any} */ { status }) => status >= 300);
+      recordResults(deliveries, response);
       for (const [index, delivery] of deliveries.entries()) {
-        delivery.record(readResult(delivery, response.data[index], index === explained ? response.message : undefined));
         if (response.data[index].code === 'group-full') this.#onGroupFull(delivery);
       }
       this.#moveFullGroups(deliveries);
@@ -382,11 +385,20 @@ function releaseFinished(deliveries) {
 }
 
 /** The error of a message that was not sent. @param {string} scope @param {RelayError} cause */
-function heldBack(scope, { message, status, code, retryAfter }) {
+export function heldBack(scope, { message, status, code, retryAfter }) {
   return Object.assign(
     new RelayError(`An earlier message of the ${scope} has failed: ${message}`, status, code, retryAfter),
     { isUncertain: false },
   );
+}
+
+/** @param {ChannelDelivery[]} deliveries @param {{ data: any[], message: string }} response */
+export function recordResults(deliveries, { data, message }) {
+  // The response explains only its first failure.
+  const explained = data.findIndex(({ status }) => status >= 300);
+  for (const [index, delivery] of deliveries.entries()) {
+    delivery.record(readResult(delivery, data[index], index === explained ? message : undefined));
+  }
 }
 
 /** @param {ChannelDelivery} delivery @param {any} result @param {string} [explanation] */
@@ -407,7 +419,7 @@ function readResult({ channel }, result, explanation) {
 const copy = (message) => ('then' in message ? message.then((ready) => ({ ...ready })) : { ...message });
 
 /** @param {Message} message @param {string[]} channels */
-const addressed = ({ fields }, channels) => `{${fields},"channels":${JSON.stringify(channels)}}`;
+export const addressed = ({ fields }, channels) => `{${fields},"channels":${JSON.stringify(channels)}}`;
 
 /** @param {string[]} channels */
 function groupByNamespace(channels) {

@@ -1,14 +1,14 @@
-// Turns the arguments of `publish` and `publishMany` into messages for the batcher.
+// Turns the arguments of `publish` and `publishMany` into messages, and the outcomes for a list of channels into one result.
 import { encodeMessage } from './batcher.js';
 import { RelayError, checkName, duration } from './http.js';
 import { readOptions } from './options.js';
 import { payload } from './payload.js';
-import { isList, isPlainObject, refusal } from './values.js';
+import { isList, isPlainObject, refusal, toList } from './values.js';
 
 /** @import { Message } from './batcher.js' */
 /** @import { Options } from './options.js' */
 /** @import { Span } from './tracing.js' */
-/** @typedef {{ channel: string, content: ReturnType<typeof payload>, options: Options<'publish'> }} Item */
+/** @typedef {{ channel: string | string[], content: ReturnType<typeof payload>, options: Options<'publish'> }} Item */
 
 /**
  * Returns a promise only for a `Blob`.
@@ -39,7 +39,11 @@ export function readItems(messages) {
     const { channel, data, ...options } = message;
     try {
       if (channel === undefined || data === undefined) throw new TypeError('A message needs channel and data.');
-      return { channel: checkName(channel), options: readOptions('publish', options, true), content: payload(data) };
+      const destination = isList(channel) ? toList('channels', channel) : checkName(channel);
+      const [read, content] = [readOptions('publish', options, true), payload(data)];
+      // A `Blob` can fail before the call awaits it, which would end the process.
+      if ('then' in content) content.catch(() => {});
+      return { channel: destination, options: read, content };
     } catch (error) {
       // The application's `toJSON` can throw anything, including a frozen error.
       if (error instanceof Error) Reflect.set(error, 'message', `messages[${index}]: ${error.message}`);
@@ -48,14 +52,18 @@ export function readItems(messages) {
   });
 }
 
-/** Returns the first error of `results`, if there is one, with that list as a property. @param {unknown[]} results */
-export function firstFailure(results) {
-  const first = results.find((result) => result instanceof RelayError);
-  if (!first) return undefined;
-  // The other callers of the same request get the same error, so it is copied.
-  return Object.assign(new RelayError(first.message), first, { results });
+/** Returns the receipts for a list of channels, or one error for all that have failed. @param {string[]} channels @param {Map<string, unknown>} outcomes */
+export function summarize(channels, outcomes) {
+  const failed = /** @type {Map<string, RelayError>} */ (
+    new Map([...outcomes].filter(([, outcome]) => outcome instanceof RelayError))
+  );
+  if (!failed.size) return channels.map((each) => outcomes.get(each));
+  const [[channel, { message, status, code, retryAfter }]] = failed;
+  const error = new RelayError(
+    `The message was not confirmed for ${failed.size} of ${outcomes.size} channels. The first is ${channel}: ${message}`,
+    status,
+    code,
+    retryAfter,
+  );
+  return Object.assign(error, { failed, isUncertain: [...failed.values()].some(({ isUncertain }) => isUncertain) });
 }
-
-/** The result of a message whose `Blob` cannot be read. @param {any} cause */
-export const unreadable = (cause) =>
-  Object.assign(new RelayError(`The message was not sent: ${cause?.message}`), { isTemporary: false, cause });

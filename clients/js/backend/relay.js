@@ -3,9 +3,10 @@ import { checkPath } from '../src/segments.js';
 import { Batcher } from './batcher.js';
 import { Feed, follow, loadHistory, loadOccupancy } from './follow.js';
 import { Http, RelayError, channelPath, checkName, duration, encodeSegment } from './http.js';
-import { firstFailure, readItems, toMessage, unreadable } from './messages.js';
+import { readItems, summarize, toMessage } from './messages.js';
 import { readOptions } from './options.js';
 import { payload } from './payload.js';
+import { publishMany } from './publish-many.js';
 import { BadName, ForeignResponse } from './responses.js';
 import { untilSignal } from './signals.js';
 import { closeStream } from './stream-channel.js';
@@ -16,20 +17,7 @@ import { isList, isPlainObject, optional, toFiniteSeconds, toId, toList, toText 
 import { Worker, checkHandler } from './worker.js';
 
 /** @import { Span } from './tracing.js' */
-/** @import { Duration, FollowOptions, Id, OutgoingMessage, PublishOptions, RelayOptions, StreamOptions, StreamWriter, Task, WorkOptions } from './types.js' */
-
-/** @param {Map<string, RelayError>} failed @param {number} total */
-function summarize(failed, total) {
-  const errors = [...failed.values()];
-  const [[channel, { message, status, code, retryAfter }]] = failed;
-  const error = new RelayError(
-    `The message was not confirmed for ${failed.size} of ${total} channels. The first is ${channel}: ${message}`,
-    status,
-    code,
-    retryAfter,
-  );
-  return Object.assign(error, { failed, isUncertain: errors.some(({ isUncertain }) => isUncertain) });
-}
+/** @import { Duration, FollowOptions, Id, List, OutgoingMessage, PublishOptions, RelayOptions, StreamOptions, StreamWriter, Task, WorkOptions } from './types.js' */
 
 /** Ignoring `group` would affect the tasks of all groups. @param {'pause' | 'resume'} method @param {unknown} argument */
 function refuseGroup(method, argument) {
@@ -80,33 +68,23 @@ export class Relay {
       if (outcome instanceof RelayError) throw outcome;
       return outcome;
     }
-    const results = await this.#publisher.publish([...new Set(channel)], message);
-    const failed = /** @type {Map<string, RelayError>} */ (
-      new Map([...results].filter(([, outcome]) => outcome instanceof RelayError))
-    );
-    if (failed.size) throw summarize(failed, results.size);
-    return channel.map((each) => results.get(each));
+    const result = summarize(channel, await this.#publisher.publish([...new Set(channel)], message));
+    if (result instanceof RelayError) throw result;
+    return result;
   }
 
-  /** @param {Iterable<OutgoingMessage>} messages @returns {Promise<any[]>} */
+  /** @param {Iterable<OutgoingMessage<string | List>>} messages @returns {Promise<any[]>} */
   async publishMany(messages) {
     const items = readItems(messages);
     if (!items.length) return [];
-    const span = tracer()?.startSend(items.map(({ channel }) => channel));
-    const send = () =>
-      Promise.all(
-        items.map(({ channel, content, options }) => {
-          const message = toMessage(content, options, span);
-          return this.#publisher
-            .publishInNamespace([channel], message)
-            .then(([{ outcome }]) => outcome, 'then' in message ? unreadable : undefined);
-        }),
-      );
+    const span = tracer()?.startSend(items.map(({ channel }) => String(channel)));
+    const send = async () => {
+      const channels = new Set(items.flatMap(({ channel }) => channel));
+      await Promise.all([...channels].map((channel) => this.#publisher.flush(channel)));
+      return publishMany(this.#http, items, span);
+    };
     try {
-      const results = await (span ? span.run(send) : send());
-      const failure = firstFailure(results);
-      if (failure) throw failure;
-      return results;
+      return await (span ? span.run(send) : send());
     } catch (error) {
       span?.fail(error);
       throw error;

@@ -9,7 +9,7 @@ export class RelayError extends Error {
   name = 'RelayError';
   /** @type {Map<string, RelayError>} */
   failed = new Map();
-  /** @type {(import('./types.js').Receipt | RelayError)[]} */
+  /** @type {import('./types.js').RelayError['results']} */
   results = [];
 
   /** @param {string} message @param {string | null} code */

@@ -168,8 +168,8 @@ export interface PublishOptions {
 }
 
 /** One message of `publishMany`. */
-export interface OutgoingMessage extends PublishOptions {
-  channel: string;
+export interface OutgoingMessage<Channel extends string | List = string> extends PublishOptions {
+  channel: Channel;
   data: {} | null;
 }
 
@@ -238,10 +238,13 @@ export class Relay {
   /** Publishes to each channel. If some still fail after the retries, the error lists them in `failed`, and the others have the message. */
   publish(channels: List, data: {} | null, options?: PublishOptions): Promise<Receipt[]>;
   /**
-   * Publishes different messages in few requests, in order for each channel. Nothing is sent if one has an invalid argument. It is not atomic:
-   * if some fail, it rejects with the error of the first, whose `results` show which others were published.
+   * Publishes different messages in few requests, in order for each channel, and after the earlier calls of `publish`. Nothing is sent if one
+   * has an invalid argument. Once a message has failed, its channel gets no further request, but the rest of its own request can be stored.
+   * It then rejects with the first error, whose `results` show what was published.
    */
   publishMany(messages: Iterable<OutgoingMessage>): Promise<Receipt[]>;
+  /** A message for a list of channels has a list of receipts. */
+  publishMany(messages: Iterable<OutgoingMessage<string | List>>): Promise<(Receipt | Receipt[])[]>;
   /** Runs `block`, sends what it writes, and closes the stream with its result. Resolves to that result, or to undefined after Stop. */
   stream<T>(channel: string, block: (out: StreamWriter) => T | Promise<T>, options?: StreamOptions): Promise<T | undefined>;
   /** Returns the stored messages, by default `all`, without waiting for new ones. */
@@ -302,7 +305,7 @@ export class RelayError extends Error {
   /** After a publish to a list, the channels that have failed. */
   readonly failed: Map<string, RelayError>;
   /** After `publishMany`, the receipt or the error of each message. */
-  readonly results: (Receipt | RelayError)[];
+  readonly results: (Receipt | Receipt[] | RelayError)[];
 }
 
 /**

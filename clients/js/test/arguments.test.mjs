@@ -109,6 +109,7 @@ const REQUIRED = {
   method: 'POST',
   path: '/channels',
   channels: ['room:a'],
+  messages: [{ channel: 'a:a', data: 'text' }],
   block: () => {},
   handler: () => {},
 };

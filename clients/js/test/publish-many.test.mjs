@@ -17,7 +17,7 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
   function recorded(lost = []) {
     const requests = [];
     const send = async (request, options) => {
-      const number = requests.push(await request.clone().json());
+      const number = request.method === 'POST' && requests.push(await request.clone().json());
       const response = await fetch(request, options);
       if (!lost.includes(number)) return response;
       await response.text();
@@ -73,11 +73,19 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
     }
   });
 
-  test('the list keeps its place among the other calls', async () => {
-    const [{ relay }, channel] = [server, unique('room')];
-    const list = [new Blob(['b']), 'c'].map((data) => ({ channel, data }));
-    await Promise.all([relay.publish(channel, 'a'), relay.publishMany(list), relay.publish(channel, 'd')]);
-    assert.equal((await relay.history(channel)).map(({ data }) => Buffer.from(data)).join(''), 'abcd');
+  test('the list follows the earlier calls of publish', async () => {
+    const [{ relay }, channel] = [recorded([1]), unique('room')];
+    const earlier = ['a', new Blob(['b'])].map((data) => relay.publish(channel, data));
+    await Promise.all([...earlier, relay.publishMany([{ channel, data: 'c' }])]);
+    assert.equal((await relay.history(channel)).map(({ data }) => Buffer.from(data)).join(''), 'abc');
+  });
+
+  test('a message for a list of channels has the result of such a publish', async () => {
+    const channels = [unique('room'), unique('room')];
+    const { failed, results } = await server.relay
+      .publishMany([channels, [channels[0], 'unknown:a']].map((channel) => ({ channel, data: '' })))
+      .then(assert.fail, (error) => error);
+    assert.deepEqual([results[0].length, [...failed.keys()]], [2, ['unknown:a']]);
   });
 
   test('nothing is sent if a message is invalid', async () => {
@@ -86,7 +94,7 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
       ['text', /messages\[1\] must be a plain object/],
       [{ channel }, /messages\[1\]: .* needs channel and data/],
       [{ channels: [channel], data: '' }, /messages\[1\]: .* needs channel and data/],
-      [{ channel: [channel], data: '' }, /messages\[1\]: .* path segment/],
+      [{ channel: 'a/b', data: '' }, /messages\[1\]: .* path segment/],
       [{ channel, data: new Map([[1, 2]]) }, /messages\[1\]: Cannot send this Map/],
       [{ channel, data: '', delay: 'soon' }, /messages\[1\]: delay must be/],
       [{ channel, data: '', delay: 1, at: new Date() }, /messages\[1\]: .* not both/],
@@ -94,6 +102,8 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
     ]) {
       await assert.rejects(relay.publishMany([{ channel, data: 'valid' }, invalid]), { message });
     }
+    const unreadable = Object.assign(new Blob(), { arrayBuffer: () => Promise.reject(new Error('Gone.')) });
+    await assert.rejects(relay.publishMany(['valid', unreadable].map((data) => ({ channel, data }))), /Gone/);
     await assert.rejects(relay.publishMany({ channel, data: '' }), /messages must be a list/);
     await relay.publish(channel, 'only');
     assert.deepEqual(
@@ -102,34 +112,63 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
     );
   });
 
-  test('a failure has the error of the first failed message, and the result of each', async () => {
-    const [{ relay }, channel] = [server, unique('room')];
-    const unreadable = Object.assign(new Blob(['lost']), { arrayBuffer: () => Promise.reject(new Error('Gone.')) });
-    const error = await relay
-      .publishMany([
+  for (const [status, invalid] of [
+    [413, { data: 'x'.repeat(3 << 20) }],
+    [400, { data: '', at: 'tomorrow' }],
+  ]) {
+    test(`a message that gets its request refused with ${status} stops its channel, and no other`, async () => {
+      const [{ relay }, channel, other] = [server, unique('jobs'), unique('jobs')];
+      const list = [
         { channel, data: 'a' },
-        { channel, data: 'delayed', delay: 60 },
-        { channel, data: 'x'.repeat(3 << 20) },
-        { channel, data: unreadable },
+        { channel, ...invalid },
         { channel, data: 'b' },
-      ])
-      .then(assert.fail, (error) => error);
-    assert.ok(error instanceof RelayError);
-    assert.deepEqual([error.status, error.code, error.message], [409, 'needs-queue', error.results[1].message]);
-    const [a, b] = (await relay.history(channel)).map(({ cursor }) => cursor);
+        { channel: other, data: 'c' },
+      ];
+      const error = await relay.publishMany(list).then(assert.fail, (error) => error);
+      const [first, failed, held, last] = error.results;
+      assert.ok(error instanceof RelayError && error === failed && JSON.stringify(error));
+      assert.deepEqual([error.status, held.status, held.isUncertain], [status, status, false]);
+      assert.match(held.message, /An earlier message of the channel has failed/);
+      assert.deepEqual(
+        [...(await tasksOf(channel)), ...(await tasksOf(other))].map(({ cursor }) => cursor),
+        [first.cursor, last.cursor],
+      );
+    });
+  }
+
+  test('a refused message ends its channel after its own request, as the results show', async () => {
+    const [{ relay }, channel] = [server, unique('room')];
+    const list = Array.from({ length: 300 }, (_, index) => ({ channel, data: '', delay: index === 254 ? 60 : null }));
+    const { code, results } = await relay.publishMany(list).then(assert.fail, (error) => error);
+    assert.equal(code, 'needs-queue');
     assert.deepEqual(
-      error.results.map((result) => (result instanceof RelayError ? result.status : result.cursor)),
-      [a, 409, 413, 0, b],
+      results.map((result) => result instanceof RelayError),
+      list.map((_, index) => index === 254 || index > 255),
     );
+    assert.equal((await relay.history(channel)).at(-1).cursor, results[255].cursor);
   });
 
-  test('calls that share a failed request keep their own results', async () => {
+  test('a full queue takes a list bit by bit, for longer than retryFor', async () => {
+    const sent = [];
+    const fetch = async (request) => {
+      const { messages } = await request.json();
+      sent.push(messages.map(({ data }) => data).join(''));
+      const full = { status: 429, code: 'queue-full', retryAfter: 0.3 };
+      return Response.json({ data: messages.map((_, index) => (index ? full : { status: 200, cursor: 'a-1' })) });
+    };
+    const relay = new Relay(server.url, 'token', { fetch, retryFor: 1 });
+    await relay.publishMany([...'abcdef'].map((data) => ({ channel: 'a:a', data })));
+    assert.deepEqual(sent, ['abcdef', 'bcdef', 'cdef', 'def', 'ef', 'f']);
+  });
+
+  test('in an outage, only the messages that were sent are uncertain', async () => {
     const fetch = () => Promise.reject(new Error('The connection was lost.'));
-    const [relay, message] = [new Relay(server.url, 'token', { fetch, retryFor: 0 }), { channel: 'a:a', data: '' }];
-    const calls = [relay.publishMany([message]), relay.publishMany([message, message]), relay.publish('a:a', '')];
+    const relay = new Relay(server.url, 'token', { fetch, retryFor: 0.3 });
+    const list = Array.from({ length: 1000 }, (_, index) => ({ channel: `a:${index}`, data: '' }));
+    const { results } = await relay.publishMany(list).then(assert.fail, (error) => error);
     assert.deepEqual(
-      (await Promise.allSettled(calls)).map(({ reason }) => [reason.isUncertain, reason.results.length]),
-      [1, 2, 0].map((length) => [true, length]),
+      results.map(({ isUncertain }) => isUncertain),
+      list.map((_, index) => index < 256),
     );
   });
 });
