@@ -1,10 +1,12 @@
 // The client. types.d.ts documents its methods.
 import { checkPath } from '../src/segments.js';
-import { Batcher, encodeMessage } from './batcher.js';
+import { Batcher } from './batcher.js';
 import { Feed, follow, loadHistory, loadOccupancy } from './follow.js';
 import { Http, RelayError, channelPath, checkName, duration, encodeSegment } from './http.js';
+import { readItems, summarize, toMessage } from './messages.js';
 import { readOptions } from './options.js';
 import { payload } from './payload.js';
+import { publishMany } from './publish-many.js';
 import { BadName, ForeignResponse } from './responses.js';
 import { untilSignal } from './signals.js';
 import { closeStream } from './stream-channel.js';
@@ -15,20 +17,7 @@ import { isList, isPlainObject, optional, toFiniteSeconds, toId, toList, toText 
 import { Worker, checkHandler } from './worker.js';
 
 /** @import { Span } from './tracing.js' */
-/** @import { Duration, FollowOptions, Id, PublishOptions, RelayOptions, StreamOptions, StreamWriter, Task, WorkOptions } from './types.js' */
-
-/** @param {Map<string, RelayError>} failed @param {number} total */
-function summarize(failed, total) {
-  const errors = [...failed.values()];
-  const [[channel, { message, status, code, retryAfter }]] = failed;
-  const error = new RelayError(
-    `The message was not confirmed for ${failed.size} of ${total} channels. The first is ${channel}: ${message}`,
-    status,
-    code,
-    retryAfter,
-  );
-  return Object.assign(error, { failed, isUncertain: errors.some(({ isUncertain }) => isUncertain) });
-}
+/** @import { Duration, FollowOptions, Id, List, OutgoingMessage, PublishOptions, RelayOptions, StreamOptions, StreamWriter, Task, WorkOptions } from './types.js' */
 
 /** Ignoring `group` would affect the tasks of all groups. @param {'pause' | 'resume'} method @param {unknown} argument */
 function refuseGroup(method, argument) {
@@ -70,37 +59,38 @@ export class Relay {
 
   /** @param {string | string[]} channel @param {unknown} data @param {PublishOptions} options @param {Span} [span] @returns {Promise<any>} */
   async #publish(channel, data, options, span) {
-    const { name, user, key, delay, at, group, replace, traceparent, tracestate } = readOptions('publish', options);
-    const trace = traceparent ? { traceparent, tracestate } : span?.traceContext();
-    /** @param {{ type?: string, data: string }} content */
-    const toMessage = (content) =>
-      encodeMessage({
-        type: content.type,
-        data: content.data,
-        name,
-        user,
-        key,
-        delay: duration(delay),
-        at,
-        group,
-        replace: replace || undefined,
-        ...trace,
-      });
+    const read = readOptions('publish', options);
     // The server refuses the names of a list one by one, so that a bad name does not keep the message from the others.
     if (!Array.isArray(channel)) checkName(channel);
-    const content = payload(data);
-    const message = 'then' in content ? content.then(toMessage) : toMessage(content);
+    const message = toMessage(payload(data), read, span);
     if (!Array.isArray(channel)) {
       const [{ outcome }] = await this.#publisher.publishInNamespace([channel], message);
       if (outcome instanceof RelayError) throw outcome;
       return outcome;
     }
-    const results = await this.#publisher.publish([...new Set(channel)], message);
-    const failed = /** @type {Map<string, RelayError>} */ (
-      new Map([...results].filter(([, outcome]) => outcome instanceof RelayError))
-    );
-    if (failed.size) throw summarize(failed, results.size);
-    return channel.map((each) => results.get(each));
+    const result = summarize(channel, await this.#publisher.publish([...new Set(channel)], message));
+    if (result instanceof RelayError) throw result;
+    return result;
+  }
+
+  /** @param {Iterable<OutgoingMessage<string | List>>} messages @returns {Promise<any[]>} */
+  async publishMany(messages) {
+    const items = readItems(messages);
+    if (!items.length) return [];
+    const span = tracer()?.startSend(items.map(({ channel }) => String(channel)));
+    const send = async () => {
+      const channels = new Set(items.flatMap(({ channel }) => channel));
+      await Promise.all([...channels].map((channel) => this.#publisher.flush(channel)));
+      return publishMany(this.#http, items, span);
+    };
+    try {
+      return await (span ? span.run(send) : send());
+    } catch (error) {
+      span?.fail(error);
+      throw error;
+    } finally {
+      span?.end();
+    }
   }
 
   /** @template T @param {string} channel @param {(out: StreamWriter) => T | Promise<T>} block @param {StreamOptions} options */
