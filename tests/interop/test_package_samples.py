@@ -97,7 +97,7 @@ def test_both_packages_have_their_types_and_licences(project):
 
 @pytest.mark.parametrize("language", ["python", "js"])
 def test_the_reference(stack, binary, project, language):
-    assert len(examples("packages.md", language)) == 3, "every sample is run"
+    assert len(examples("packages.md", language)) == 4, "every sample is run"
     reader = PackageReader(stack, binary, project)
     reader.export_secrets()
     headings = ["Send and follow messages", "Run a worker", "Sign tokens"]
@@ -113,6 +113,14 @@ def test_the_reference(stack, binary, project, language):
     eventually(lambda: (read("user:ada/messages"), read("jobs:questions/dead")) == (["WHY?"], ["why?"]), lambda: worker.lines)
     worker.process.send_signal(signal.SIGINT)
     assert reader.output(worker) == ""
+
+    head = {
+        "python": "import os\nfrom wrs_client import Relay\nrelay = Relay('http://127.0.0.1:8080', os.environ['WRS_AUTH_TOKEN'])\n",
+        "js": "import { Relay } from 'wrs-client/backend';\nconst relay = new Relay('http://127.0.0.1:8080', process.env.WRS_AUTH_TOKEN);\n",
+    }[language]
+    publisher = reader.start(language, reader.local(head) + reader.sample("packages.md", "Publish many messages", language))
+    assert len(set(reader.output(publisher).split())) == 3
+    assert [json.loads(data)["invoice"] for data in read("jobs:mail/tasks?state=delayed")] == [7, 8, 9]
 
 
 def test_a_feed_collects_the_rooms(stack, binary, project):
