@@ -20,26 +20,6 @@ const BODY_BYTES_MAX = 64 * 1024;
 /** @param {ChannelDelivery} delivery */
 const isStored = ({ outcome }) => Boolean(outcome) && !(outcome instanceof RelayError);
 
-/** Resolves to the result of each item, or rejects with the first error. @param {Http} http @param {Item[]} items @param {Span} [span] */
-export async function publishMany(http, items, span) {
-  const deliveries = [];
-  for (const { channel, content, options } of items) {
-    const message = await toMessage(content, options, span);
-    // Each copy gets its own key.
-    deliveries.push([...new Set([channel].flat())].map((each) => new ChannelDelivery({ ...message }, each)));
-  }
-  await new ListSender(http, deliveries.flat()).deliver();
-  const results = deliveries.map((own, index) => {
-    const { channel } = items[index];
-    if (!Array.isArray(channel)) return own[0].outcome;
-    return summarize(channel, new Map(own.map((each) => [each.channel, each.outcome])));
-  });
-  const failure = results.find((result) => result instanceof RelayError);
-  // The list contains this error, so an enumerable property would make `JSON.stringify` throw.
-  if (failure) throw Object.defineProperty(failure, 'results', { value: results, enumerable: false });
-  return results;
-}
-
 /** Delivers messages in rounds. A round sends all that it can, and skips the rest of a channel once one of its messages fails. */
 class ListSender {
   #http;
@@ -153,4 +133,24 @@ class ListSender {
     if (!batch.some(({ isPending }) => isPending)) this.#http.publishers.giveBack(publisher);
     return true;
   }
+}
+
+/** Resolves to the result of each item, or rejects with the first error. @param {Http} http @param {Item[]} items @param {Span} [span] */
+export async function publishMany(http, items, span) {
+  const deliveries = [];
+  for (const { channel, content, options } of items) {
+    const message = await toMessage(content, options, span);
+    // Each copy gets its own key.
+    deliveries.push([...new Set([channel].flat())].map((each) => new ChannelDelivery({ ...message }, each)));
+  }
+  await new ListSender(http, deliveries.flat()).deliver();
+  const results = deliveries.map((own, index) => {
+    const { channel } = items[index];
+    if (!Array.isArray(channel)) return own[0].outcome;
+    return summarize(channel, new Map(own.map((each) => [each.channel, each.outcome])));
+  });
+  const failure = results.find((result) => result instanceof RelayError);
+  // The list contains this error, so an enumerable property would make `JSON.stringify` throw.
+  if (failure) throw Object.defineProperty(failure, 'results', { value: results, enumerable: false });
+  return results;
 }
