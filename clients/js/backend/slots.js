@@ -18,8 +18,8 @@ import { isSuspect, postponement, quarantine } from './quarantine.js';
 // A request for tasks is never abandoned, because a lost response costs an attempt. A stopping worker asks the server to end the wait
 // instead. A server of 0.11 ignores that, so this is how long an idle worker then takes to stop.
 const WAIT = '2s';
-// The request to end the wait can overtake the poll, so it is repeated after this time, which doubles.
-const END_WAIT_SECONDS = 0.02;
+// The request to end the wait can overtake the poll. So it is sent after this time, and repeated at intervals that double.
+const END_WAIT_SECONDS = 0.01;
 // The time between two polls that must not wait at the server.
 const SHORT_POLL_SECONDS = 0.25;
 const LEASES_MAX = 1000;
@@ -184,12 +184,14 @@ export class Slots {
 
   /** Makes the server respond to the waiting poll now. A failure only means that the poll ends later. */
   async #endWait() {
-    const stop = this.#waiting?.signal;
+    if (!this.#waiting) return;
+    const stop = this.#waiting.signal;
     this.#waiting = undefined;
     const body = { acks: [], limit: 0, worker: this.#name };
-    for (let seconds = END_WAIT_SECONDS; stop && !stop.aborted; seconds *= 2) {
-      await this.#http.send('POST', this.#path, body, { needs: 'data', stop }).catch(() => {});
+    for (let seconds = END_WAIT_SECONDS; ; seconds *= 2) {
       await sleep(seconds, stop);
+      if (stop.aborted) return;
+      await this.#http.send('POST', this.#path, body, { needs: 'data', stop }).catch(() => {});
     }
   }
 

@@ -18,9 +18,9 @@ async function openQueue(t, server, count, intercept = () => false) {
   const [name, gate, requests] = [unique('jobs'), await openGate({ origin: server.url }), []];
   t.after(gate.close);
   gate.intercept = (request) => {
+    // Whether a stopping worker asks to end its wait depends on timing.
+    if (request.text.includes('"acks":[]')) return undefined;
     requests.push({ route: request.url.split('/').at(-1), ...JSON.parse(request.text || '{}') });
-    // An idle worker stops sooner with a short poll.
-    request.text = request.text.replace('"wait":"2s"', '"wait":"100ms"');
     return intercept(request, requests.at(-1));
   };
   await Promise.all(Array.from({ length: count }, (_, index) => server.relay.publish(name, index)));

@@ -179,6 +179,8 @@ function scripted(respond, urls = 'http://wrs.invalid') {
       route: request.method === 'GET' ? 'GET' : request.url.split('/leases')[1] || 'leases',
       ...JSON.parse((await request.text()) || '{}'),
     };
+    // Whether a stopping worker asks to end its wait depends on timing.
+    if (entry.acks?.length === 0) return Response.json({ data: [], acks: [] });
     log.push(entry);
     await sleep(1);
     const result = await respond(entry);

@@ -83,8 +83,11 @@ class GateHandler(BaseHTTPRequestHandler):
         data = self.rfile.read(int(self.headers["Content-Length"]))
         route, body = self.path.rpartition("/")[2], json.loads(data)
         handle = self.server.on_acks if "acks" in body else self.server.on_poll
-        self.server.requests.append((route, body))
-        if reply := handle(forward) if route == "leases" else forward():
+        # Whether a stopping worker asks to end its wait depends on timing.
+        ends_wait = body.get("acks") == []
+        if not ends_wait:
+            self.server.requests.append((route, body))
+        if reply := handle(forward) if route == "leases" and not ends_wait else forward():
             self.send_response_only(reply[0])
             self.send_header("Content-Type", "application/problem+json")
             with contextlib.suppress(ConnectionError):
