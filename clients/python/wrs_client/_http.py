@@ -3,6 +3,7 @@
 import contextlib
 import contextvars
 import copy
+import functools
 import json
 import logging
 import math
@@ -37,6 +38,8 @@ Needs = Literal["json", "success", "data"]
 _encoder = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
 # The total time that the current thread or asyncio task has waited for request slots.
 _slot_seconds = contextvars.ContextVar("wrs_client.slot_seconds", default=0.0)
+# Parsing is slow, and publishers and workers repeat a few URLs.
+_parse_url = functools.lru_cache(maxsize=64)(httpx.URL)
 
 
 class Backoff:
@@ -99,16 +102,18 @@ class Http:
         self.retry_for = to_seconds("retry_for", retry_for)
         self.timeout_max = math.inf
         self.publishers = PublisherPool()
+        self.stream_publishers = PublisherPool()
         self._urls = urls
         self._token = token
         self._current = 0
         self._upload_rate = UploadRate()
         self._foreign_log = ForeignLog()
         self._expected_warnings: tuple[str, ...] = ()
-        self._headers = {
+        headers = {
             "User-Agent": "wrs-client-python",
             **({"Authorization": f"Bearer {token.strip()}"} if token else {}),
         }
+        self._headers = {url: httpx.Headers({"Host": _parse_url(url).netloc.decode(), **headers}) for url in urls}
 
     @property
     def endpoint(self) -> Endpoint:
@@ -136,12 +141,14 @@ class Http:
         key: str | None = None,
         timeout: float = RESPONSE_SECONDS,
         query: Callable[[], str] = lambda: "",
+        encode: Callable[[], Encoded] | None = None,
         needs: Needs = "success",
         in_loop: bool = False,
     ) -> Any:
-        """Makes one attempt, and returns the body of the response. `query` is called after any wait behind other requests.
+        """Makes one attempt, and returns the body of the response.
 
-        `in_loop` makes a proxy's responses during an outage temporary.
+        `query` and then `encode`, which replaces `body`, are called after any wait behind other requests. `in_loop` makes a proxy's
+        responses during an outage temporary.
         """
         index = self._current
         url = self._urls[index]
@@ -149,7 +156,7 @@ class Http:
 
         def build() -> httpx.Request:
             nonlocal size, upload_seconds, started_at
-            request = self._request(method, url, path + query(), body, key, timeout)
+            request = self._request(method, url, path + query(), encode() if encode else body, key, timeout)
             size, upload_seconds, started_at = (
                 len(request.content),
                 request.extensions["upload_seconds"],
@@ -183,7 +190,7 @@ class Http:
         queued_at = time.monotonic()
 
         def start() -> httpx.Request:
-            _slot_seconds.set(_slot_seconds.get() + time.monotonic() - queued_at)
+            count_wait(time.monotonic() - queued_at)
             return build()
 
         return logged_only_at_debug(self.io.send(start))
@@ -255,25 +262,28 @@ class Http:
         return Frames(lines, url + path, lambda: self._node(index, in_loop=True))
 
     def _request(self, method: str, url: str, path: str, body: Any, key: str | None, timeout: float) -> httpx.Request:
-        headers = self._headers if key is None else self._headers | {"Idempotency-Key": key}
-        content = None
-        if body is not None:
-            headers, content = (
-                headers
-                | {"Content-Type": "application/x-ndjson" if isinstance(body, JsonLines) else "application/json"},
-                body if isinstance(body, Encoded) else to_json(body).encode(),
-            )
+        content = b"" if body is None else body if isinstance(body, Encoded) else to_json(body).encode()
         timeout = min(timeout, self.timeout_max)
         # The last write returns before the upload has ended, so the wait for the response needs that time too.
-        with_upload = min(timeout + self._upload_rate.seconds_for(len(content or b"")), self.timeout_max)
+        with_upload = min(timeout + self._upload_rate.seconds_for(len(content)), self.timeout_max)
         limits = {"connect": min(timeout, CONNECT_SECONDS), "read": with_upload, "write": with_upload, "pool": timeout}
-        return httpx.Request(
+        # With a stream, httpx leaves the headers as they are. Completing them is most of the cost of building a request.
+        request = httpx.Request(
             method,
-            url + path,
-            headers=headers,
-            content=content,
+            _parse_url(url + path),
+            headers=self._headers[url],
+            stream=httpx.ByteStream(content),
             extensions={"timeout": limits, "upload_seconds": with_upload - timeout},
         )
+        if body is not None:
+            is_lines = isinstance(body, JsonLines)
+            request.headers["Content-Type"] = "application/x-ndjson" if is_lines else "application/json"
+        if body is not None or request.method in ("POST", "PUT", "PATCH"):
+            request.headers["Content-Length"] = str(len(content))
+        if key is not None:
+            request.headers["Idempotency-Key"] = key
+        request.read()
+        return request
 
     @contextlib.contextmanager
     def _node(self, index: int, in_loop: bool) -> Iterator[str]:
@@ -324,6 +334,11 @@ class Frames:
 
     async def close(self) -> None:
         await self._lines.close()
+
+
+def count_wait(seconds: float) -> None:
+    """Records that the caller has waited behind other requests."""
+    _slot_seconds.set(_slot_seconds.get() + max(seconds, 0))
 
 
 def _request_clock() -> float:
