@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use super::{
-    Blob, Cancellation, ChannelKey, Cursor, Failure, GroupRun, Import, Kind, Lease, LeaseKey, ListPosition, Messages,
-    Offer, RunOffer, ScheduleChange, ScheduleQuery, Settings, StrictKeys, TakeDetails, TaskList, TaskResult,
+    Blob, Cancellation, ChannelKey, Cursor, Failure, GroupRun, Import, Kind, Lease, LeaseKey, ListPosition, Message,
+    Messages, Offer, RunOffer, ScheduleChange, ScheduleQuery, Settings, StrictKeys, TakeDetails, TaskList, TaskResult,
 };
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
