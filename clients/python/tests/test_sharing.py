@@ -265,7 +265,22 @@ def test_the_callers_retry_if_the_task_of_their_request_is_cancelled(wrs, connec
     assert sorted(stored(wrs, room)) == ["a", "b", "first"]
 
 
-def test_closing_the_client_ends_the_calls_that_wait(connect):
+@both_clients
+@pytest.mark.parametrize("data", ["a", "abc"])
+def test_closing_the_client_sends_the_messages_that_wait(wrs, connect, kind, data):
+    callers, room = connect(kind), unique("room")
+    _, release = callers.block(room)
+    calls = [callers.queue(room, each) for each in data]
+    threading.Timer(0.1, release).start()
+    # With asyncio, the calls belong to another event loop.
+    callers.relay.close() if kind is Relay else asyncio.run(callers.relay.close())
+    assert stored(wrs, room) == ["first", *data]
+    results(calls)
+    assert str(callers.publish(room, "late").exception(PATIENCE)) == "The relay client is closed."
+
+
+def test_closing_the_client_waits_for_a_limited_time(connect, monkeypatch):
+    monkeypatch.setattr(_sharing, "RESPONSE_SECONDS", 0.05)
     callers, room = connect(Relay), unique("room")
     _, release = callers.block(room)
     calls = [callers.queue(room, data) for data in "ab"]

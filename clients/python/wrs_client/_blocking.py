@@ -11,6 +11,7 @@ from ._events import Event, Occupancy, Task
 from ._follow import FeedFollower, Follower
 from ._http import Http, node_urls
 from ._io_blocking import BlockingIo, run
+from ._sharing import finish_delayed
 from ._signals import Stop
 from ._stream import Writer
 from ._values import Duration, Id, Time
@@ -114,9 +115,12 @@ class Relay:
         self.close()
 
     def close(self) -> None:
-        """Closes the connections. Only `with` opens the client again."""
-        self._connections.is_closed = True
-        self._io.close()
+        """Sends the messages that wait for a shared request, and closes the connections. Only `with` opens the client again."""
+        try:
+            run(finish_delayed(self._io))
+        finally:
+            self._connections.is_closed = True
+            self._io.close()
 
     @overload
     def publish(

@@ -69,5 +69,8 @@ class Io(Protocol):
     async def local[T](self, create: Callable[[], T]) -> T | None:
         """The one value that the callers of this process or event loop share, or `None` if they cannot wait for each other."""
 
+    def all_local(self) -> list[Any]:
+        """The values of `local` in this process, except those of event loops that are not running."""
+
     def spawn(self, job: Coroutine[Any, Any, None], on_end: OnEnd) -> None:
         """Runs `job` concurrently."""

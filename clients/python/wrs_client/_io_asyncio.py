@@ -173,6 +173,9 @@ class AsyncIo:
         pool.local = value
         return value
 
+    def all_local(self) -> list[Any]:
+        return [pool.local for loop, pool in self._pools.copy().items() if pool.local and loop.is_running()]
+
     def spawn(self, job: Coroutine[Any, Any, None], on_end: OnEnd) -> None:
         def end(ended: asyncio.Task[None]) -> None:
             _jobs.discard(ended)

@@ -192,6 +192,10 @@ class BlockingIo:
         pool.local = value
         return value
 
+    def all_local(self) -> list[Any]:
+        pool = self._pools.get(os.getpid())
+        return [pool.local] if pool and pool.local else []
+
     def spawn(self, job: Coroutine[Any, Any, None], on_end: OnEnd) -> None:
         try:
             threading.Thread(target=lambda: on_end(_report(lambda: run(job))), name="wrs_client", daemon=True).start()

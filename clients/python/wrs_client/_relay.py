@@ -9,6 +9,7 @@ from ._events import Event, Occupancy, Task
 from ._follow import FeedFollower, Follower
 from ._http import Http, node_urls
 from ._io_asyncio import AsyncIo
+from ._sharing import finish_delayed
 from ._signals import Stop
 from ._stream_asyncio import AsyncStream
 from ._values import Duration
@@ -94,9 +95,12 @@ class AsyncRelay(Client):
         await self.close()
 
     async def close(self) -> None:
-        """Closes the connections. Only `async with` opens the client again."""
-        self._connections.is_closed = True
-        await self._io.close()
+        """Sends the messages that wait for a shared request, and closes the connections. Only `async with` opens the client again."""
+        try:
+            await finish_delayed(self._io)
+        finally:
+            self._connections.is_closed = True
+            await self._io.close()
 
     def stream(
         self,

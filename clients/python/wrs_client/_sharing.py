@@ -14,8 +14,8 @@ from typing import Literal
 
 from ._batch import Entry, record_for_each, send_batch
 from ._errors import RelayError
-from ._http import Http, count_wait
-from ._io import REQUESTS_MAX, Signal
+from ._http import RESPONSE_SECONDS, Http, count_wait
+from ._io import REQUESTS_MAX, Io, Signal
 
 # Every server accepts a body of this size, and a slow link carries it in time. It holds fewer messages than the server allows.
 BODY_BYTES_MAX = 16 * 1024 - len('{"messages":[]}')
@@ -25,6 +25,7 @@ PATIENCE_SECONDS = 0.02
 LANE_REQUESTS_MAX = REQUESTS_MAX // 2
 # An id does not show its store, and a retry is likely to be slow, so their channels get lanes of their own while there are few.
 SEPARATE_LANES_MAX = 32
+CLOSE_POLL_SECONDS = 0.005
 
 _LaneName = tuple[str, bool]
 """A namespace or a channel, and whether the lane is for retries."""
@@ -121,6 +122,8 @@ class Sharing:
         self._http = http
         self._lock = threading.Lock()
         self._lanes: dict[_LaneName, _Lane] = {}
+        self.delayed: set[_Call] = set()
+        """The unfinished calls that have had to wait in a lane."""
 
     async def attempt(self, entry: Entry) -> None:
         call, lane = _Call(entry), None
@@ -130,6 +133,7 @@ class Sharing:
                 if lane.senders or lane.count:
                     call.signal = self._http.io.signal()
                     lane.add(call)
+                    self.delayed.add(call)
                 else:
                     call.state = "alone"
                     lane.senders.add(call)
@@ -144,6 +148,7 @@ class Sharing:
             lane = None
             raise
         finally:
+            self.delayed.discard(call)
             if lane:
                 self._leave(lane, call)
 
@@ -270,3 +275,17 @@ async def attempt_shared(http: Http, entry: Entry) -> None:
     finally:
         # `reset` would raise if the garbage collector closes this coroutine in another context.
         _is_inside.set(False)
+
+
+async def finish_delayed(io: Io) -> None:
+    """Lets the calls that have waited in a lane finish their attempts, so that closing the client does not drop their messages.
+
+    It polls, because the calls can belong to other event loops.
+    """
+    if _is_inside.get():
+        # A signal handler cannot wait for the call that it has interrupted.
+        return
+    deadline = time.monotonic() + RESPONSE_SECONDS
+    for sharing, calls in [(each, each.delayed.copy()) for each in io.all_local()]:
+        while not calls.isdisjoint(sharing.delayed) and time.monotonic() < deadline:
+            await io.sleep(CLOSE_POLL_SECONDS)
