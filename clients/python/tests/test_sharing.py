@@ -13,6 +13,7 @@ import pytest
 import respx
 from support import PACKAGE, PATIENCE, Gateway, Process, add_faults, both_clients, stored, unique, until
 from wrs_client import AsyncRelay, Relay, _sharing
+from wrs_client._io import REQUESTS_MAX
 from wrs_client._sharing import LANE_REQUESTS_MAX, SEPARATE_LANES_MAX
 
 
@@ -218,6 +219,17 @@ def test_a_shared_request_has_at_most_16_kib(wrs, connect, kind, size):
     assert sorted(stored(wrs, room)) == sorted(["first", *data])
     longest = max(map(len, callers.gateway.requests))
     assert longest == 1 if size > 16_384 else (longest > 2 and max(callers.gateway.sizes) <= 16_384)
+
+
+@both_clients
+def test_messages_that_are_too_large_to_share_use_all_connections(connect, kind):
+    callers, room, data = connect(kind), unique("room"), "x" * 10_000
+    release = callers.hold(data)
+    calls = [callers.publish(room, data) for _ in range(REQUESTS_MAX)]
+    until(lambda: len(callers.gateway.requests), REQUESTS_MAX)
+    assert callers.lanes() == []
+    release()
+    results(calls)
 
 
 @pytest.mark.parametrize("channels", [1, 5000])

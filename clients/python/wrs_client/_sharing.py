@@ -265,7 +265,9 @@ class Sharing:
 
 async def attempt_shared(http: Http, entry: Entry) -> None:
     """Makes one attempt at `entry`, and records its outcome."""
-    sharing = None if _is_inside.get() else await http.io.local(lambda: Sharing(http))
+    # Two such messages do not fit in one request, so a lane would only limit their concurrency.
+    is_large = entry.size > BODY_BYTES_MAX // 2
+    sharing = None if is_large or _is_inside.get() else await http.io.local(lambda: Sharing(http))
     if sharing is None:
         await send_batch(http, [entry])
         return
