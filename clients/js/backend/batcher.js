@@ -126,6 +126,21 @@ export class Batcher {
   }
 
   /**
+   * Calls `send` after the earlier publishes to `channels`, and makes the later ones wait for it.
+   * @template T @param {string[]} channels @param {() => Promise<T>} send
+   */
+  async inTurn(channels, send) {
+    const result = Promise.all(channels.map((channel) => this.flush(channel))).then(send);
+    const end = () => {
+      for (const channel of channels) if (this.#newest.get(channel) === turn) this.#newest.delete(channel);
+    };
+    /** @type {Batch} */
+    const turn = { deliveries: [], room: 0, window: SMALL_BODY_BYTES, isFailing: false, done: result.then(end, end) };
+    for (const channel of channels) this.#newest.set(channel, turn);
+    return result;
+  }
+
+  /**
    * Publishes to channels of one namespace, and returns the finished deliveries.
    * @param {string[]} channels @param {Message | Promise<Message>} message @param {ChannelDelivery} [earlier] The delivery that has moved here.
    * @returns {Promise<ChannelDelivery[]>}

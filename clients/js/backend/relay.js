@@ -78,11 +78,8 @@ export class Relay {
     const items = readItems(messages);
     if (!items.length) return [];
     const span = tracer()?.startSend(items.map(({ channel }) => String(channel)));
-    const send = async () => {
-      const channels = new Set(items.flatMap(({ channel }) => channel));
-      await Promise.all([...channels].map((channel) => this.#publisher.flush(channel)));
-      return publishMany(this.#http, items, span);
-    };
+    const channels = [...new Set(items.flatMap(({ channel }) => channel))];
+    const send = () => this.#publisher.inTurn(channels, () => publishMany(this.#http, items, span));
     try {
       return await (span ? span.run(send) : send());
     } catch (error) {

@@ -80,6 +80,19 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
     assert.equal((await relay.history(channel)).map(({ data }) => Buffer.from(data)).join(''), 'abc');
   });
 
+  test('later calls follow a list that is not awaited, even if it fails', async () => {
+    const [{ relay }, channel] = [recorded([1]), unique('room')];
+    const list = (...all) => all.map((data) => ({ channel, data }));
+    await Promise.all([
+      relay.publishMany(list('a', new Blob(['b']))),
+      relay.publish(channel, 'c'),
+      assert.rejects(relay.publishMany([...list('d'), { channel: 'unknown:a', data: '' }]), RelayError),
+      relay.publishMany(list('e')),
+      relay.publish(channel, 'f'),
+    ]);
+    assert.equal((await relay.history(channel)).map(({ data }) => Buffer.from(data)).join(''), 'abcdef');
+  });
+
   test('a message for a list of channels has the result of such a publish', async () => {
     const channels = [unique('room'), unique('room')];
     const { failed, results } = await server.relay
