@@ -49,7 +49,7 @@ class Callers:
         return self._threads.submit(self.relay.publish, channel, data, **options)
 
     def lanes(self):
-        return [lane for pool in self.relay._io._pools.values() if pool.local for lane in [*pool.local._lanes.values()]]
+        return [lane for sharing in self.relay._io.all_local() for lane in [*sharing._lanes.values()]]
 
     def waiting(self):
         return sum(lane.count for lane in self.lanes())
@@ -404,3 +404,26 @@ gevent.joinall([gevent.spawn(call, name) for name in range(10) for call in (hast
     assert (len(set(sent)), len(set(found))) == (len(sent), len(found))
     assert sum(data.startswith("patient") for data in found) == 100
     assert (max(map(len, gateway.requests)) > 1) == patches_threads
+
+
+def test_the_real_threads_of_gevent_do_not_wait_for_each_other(wrs, stack):
+    gateway, room, arrived = Gateway(stack, wrs), unique("room"), threading.Barrier(4)
+
+    def rule(_, forward):
+        arrived.wait(PATIENCE / 2)
+        return forward()
+
+    gateway.rule = rule
+    code = f"""
+import gevent.monkey
+gevent.monkey.patch_all()
+import gevent.threadpool, httpcore
+from wrs_client import Relay, _sharing
+_sharing.PATIENCE_SECONDS = {PATIENCE}
+relay, pool = Relay({gateway.url!r}, {wrs.api_token!r}, retry_for=0), gevent.threadpool.ThreadPool(4)
+for call in [pool.spawn(relay.publish, "{room}", data) for data in "abcd"]:
+    call.get(timeout={PATIENCE / 2})
+"""
+    program = Process(stack, [sys.executable, "-Bc", code], {"PYTHONPATH": str(PACKAGE)})
+    assert program.ended() == 0, "".join(program.lines)
+    assert sorted(stored(wrs, room)) == [*"abcd"]

@@ -66,6 +66,12 @@ def _locks_block_greenlets() -> bool:
     return bool(monkey and monkey.is_module_patched("socket") and not monkey.is_module_patched("threading"))
 
 
+def _gevent_thread() -> int | None:
+    """Identifies the real thread if gevent has replaced threads. A greenlet runs only while its own real thread waits for gevent."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey.get_original("_thread", "get_ident")() if monkey and monkey.is_module_patched("threading") else None
+
+
 class _Lines:
     def __init__(self, response: httpx.Response) -> None:
         self.response = response
@@ -105,7 +111,7 @@ class _Pool:
         # Closing the pool must end the streaming responses, so they have a client that is never lent.
         self._streaming: httpx.Client | None = None
         self._creating = threading.Lock()
-        self.local: Any = None
+        self.local: dict[int | None, Any] = {}
         self.slots = _Slots(REQUESTS_MAX) if is_limited else contextlib.nullcontext()
 
     def send(self, request: httpx.Request) -> httpx.Response:
@@ -186,15 +192,13 @@ class BlockingIo:
     async def local[T](self, create: Callable[[], T]) -> T | None:
         if _locks_block_greenlets():
             return None
-        pool = self._pool()
-        # If two threads race here, one call merely shares nothing.
-        value: T = pool.local or create()
-        pool.local = value
+        values, thread = self._pool().local, _gevent_thread()
+        value: T = values.get(thread) or values.setdefault(thread, create())
         return value
 
     def all_local(self) -> list[Any]:
         pool = self._pools.get(os.getpid())
-        return [pool.local] if pool and pool.local else []
+        return list(pool.local.copy().values()) if pool else []
 
     def spawn(self, job: Coroutine[Any, Any, None], on_end: OnEnd) -> None:
         try:
