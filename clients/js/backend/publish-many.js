@@ -10,6 +10,7 @@ import { UNSETTLED_MAX } from './keys.js';
 import { summarize, toMessage } from './messages.js';
 import { ForeignResponse } from './responses.js';
 
+/** @import { Message } from './batcher.js' */
 /** @import { Http } from './http.js' */
 /** @import { Item } from './messages.js' */
 /** @import { Span } from './tracing.js' */
@@ -19,6 +20,14 @@ const BODY_BYTES_MAX = 64 * 1024;
 
 /** @param {ChannelDelivery} delivery */
 const isStored = ({ outcome }) => Boolean(outcome) && !(outcome instanceof RelayError);
+
+class ListedDelivery extends ChannelDelivery {
+  /** @param {Message} message @param {string} channel @param {number} index The position in the caller's list. */
+  constructor(message, channel, index) {
+    super(message, channel);
+    this.index = index;
+  }
+}
 
 /** Delivers messages in rounds. A round sends all that it can, and skips the rest of a channel once one of its messages fails. */
 class ListSender {
@@ -30,7 +39,7 @@ class ListSender {
   /** The error of a request that has reached no working server, and has therefore ended the latest round. @type {RelayError | undefined} */
   #outage;
 
-  /** @param {Http} http @param {ChannelDelivery[]} deliveries */
+  /** @param {Http} http @param {ListedDelivery[]} deliveries */
   constructor(http, deliveries) {
     this.#http = http;
     this.#unstored = deliveries;
@@ -98,7 +107,7 @@ class ListSender {
 
   /**
    * Removes the deliveries of the next request from the end of `rest`, and those that are skipped on the way.
-   * @param {ChannelDelivery[]} rest @param {Set<string>} stopped
+   * @param {ListedDelivery[]} rest @param {Set<string>} stopped
    */
   #take(rest, stopped) {
     const batch = [];
@@ -114,7 +123,7 @@ class ListSender {
     return batch;
   }
 
-  /** Makes one attempt. Returns false if the request must be divided, in which case nothing was published. @param {ChannelDelivery[]} batch */
+  /** Makes one attempt. Returns false if the request must be divided, in which case nothing was published. @param {ListedDelivery[]} batch */
   async #send(batch) {
     const publisher = this.#http.publishers.borrow();
     for (const delivery of batch) delivery.ensureKey(publisher);
@@ -124,6 +133,8 @@ class ListSender {
     } catch (caught) {
       const error = relayError(caught);
       if (batch.length > 1 && [400, 413].includes(error.status)) return false;
+      // The server names the position in the request, but the caller knows only that in the list.
+      error.message = error.message.replace('messages[0]', `messages[${batch[0].index}]`);
       for (const delivery of batch) delivery.record(error);
       if (error.isTemporary && (!error.status || error instanceof ForeignResponse)) this.#outage = error;
       // This message, and not the size of the requests, was the reason to divide them.
@@ -138,10 +149,10 @@ class ListSender {
 /** Resolves to the result of each item, or rejects with the first error. @param {Http} http @param {Item[]} items @param {Span} [span] */
 export async function publishMany(http, items, span) {
   const deliveries = [];
-  for (const { channel, content, options } of items) {
+  for (const [index, { channel, content, options }] of items.entries()) {
     const message = await toMessage(content, options, span);
     // Each copy gets its own key.
-    deliveries.push([...new Set([channel].flat())].map((each) => new ChannelDelivery({ ...message }, each)));
+    deliveries.push([...new Set([channel].flat())].map((each) => new ListedDelivery({ ...message }, each, index)));
   }
   await new ListSender(http, deliveries.flat()).deliver();
   const results = deliveries.map((own, index) => {

@@ -129,3 +129,9 @@ def test_the_time_for_retries_counts_from_the_last_stored_message(gateway, publi
     assert len(publish_many([{"channel": room, "data": "x" * 40_000}] * 4, 30)) == 4
     gateway.rule = lambda *_: (503, {"message": "Later."})
     assert failure(publish_many, [{"channel": room, "data": "never"}], 30).status == 503
+
+
+def test_a_refusal_names_the_position_in_the_list(publish_many):
+    good = {"channel": unique("jobs"), "data": ""}
+    error = failure(publish_many, [good | {"channel": [unique("jobs"), unique("jobs")]}, good, good | {"at": "soon"}])
+    assert str(error).startswith("messages[2]: ")
