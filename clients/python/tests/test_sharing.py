@@ -13,6 +13,7 @@ import pytest
 import respx
 from support import PACKAGE, PATIENCE, Gateway, Process, add_faults, both_clients, stored, unique, until
 from wrs_client import AsyncRelay, Relay, _sharing
+from wrs_client._io import REQUESTS_MAX
 from wrs_client._sharing import LANE_REQUESTS_MAX, SEPARATE_LANES_MAX
 
 
@@ -48,7 +49,7 @@ class Callers:
         return self._threads.submit(self.relay.publish, channel, data, **options)
 
     def lanes(self):
-        return [lane for pool in self.relay._io._pools.values() if pool.local for lane in [*pool.local._lanes.values()]]
+        return [lane for sharing in self.relay._io.all_local() for lane in [*sharing._lanes.values()]]
 
     def waiting(self):
         return sum(lane.count for lane in self.lanes())
@@ -220,6 +221,17 @@ def test_a_shared_request_has_at_most_16_kib(wrs, connect, kind, size):
     assert longest == 1 if size > 16_384 else (longest > 2 and max(callers.gateway.sizes) <= 16_384)
 
 
+@both_clients
+def test_messages_that_are_too_large_to_share_use_all_connections(connect, kind):
+    callers, room, data = connect(kind), unique("room"), "x" * 10_000
+    release = callers.hold(data)
+    calls = [callers.publish(room, data) for _ in range(REQUESTS_MAX)]
+    until(lambda: len(callers.gateway.requests), REQUESTS_MAX)
+    assert callers.lanes() == []
+    release()
+    results(calls)
+
+
 @pytest.mark.parametrize("channels", [1, 5000])
 def test_a_call_does_not_wait_behind_a_burst(connect, channels):
     callers, name, turns = connect(AsyncRelay), unique("live"), threading.Semaphore(0)
@@ -265,7 +277,22 @@ def test_the_callers_retry_if_the_task_of_their_request_is_cancelled(wrs, connec
     assert sorted(stored(wrs, room)) == ["a", "b", "first"]
 
 
-def test_closing_the_client_ends_the_calls_that_wait(connect):
+@both_clients
+@pytest.mark.parametrize("data", ["a", "abc"])
+def test_closing_the_client_sends_the_messages_that_wait(wrs, connect, kind, data):
+    callers, room = connect(kind), unique("room")
+    _, release = callers.block(room)
+    calls = [callers.queue(room, each) for each in data]
+    threading.Timer(0.1, release).start()
+    # With asyncio, the calls belong to another event loop.
+    callers.relay.close() if kind is Relay else asyncio.run(callers.relay.close())
+    assert stored(wrs, room) == ["first", *data]
+    results(calls)
+    assert str(callers.publish(room, "late").exception(PATIENCE)) == "The relay client is closed."
+
+
+def test_closing_the_client_waits_for_a_limited_time(connect, monkeypatch):
+    monkeypatch.setattr(_sharing, "RESPONSE_SECONDS", 0.05)
     callers, room = connect(Relay), unique("room")
     _, release = callers.block(room)
     calls = [callers.queue(room, data) for data in "ab"]
@@ -377,3 +404,26 @@ gevent.joinall([gevent.spawn(call, name) for name in range(10) for call in (hast
     assert (len(set(sent)), len(set(found))) == (len(sent), len(found))
     assert sum(data.startswith("patient") for data in found) == 100
     assert (max(map(len, gateway.requests)) > 1) == patches_threads
+
+
+def test_the_real_threads_of_gevent_do_not_wait_for_each_other(wrs, stack):
+    gateway, room, arrived = Gateway(stack, wrs), unique("room"), threading.Barrier(4)
+
+    def rule(_, forward):
+        arrived.wait(PATIENCE / 2)
+        return forward()
+
+    gateway.rule = rule
+    code = f"""
+import gevent.monkey
+gevent.monkey.patch_all()
+import gevent.threadpool, httpcore
+from wrs_client import Relay, _sharing
+_sharing.PATIENCE_SECONDS = {PATIENCE}
+relay, pool = Relay({gateway.url!r}, {wrs.api_token!r}, retry_for=0), gevent.threadpool.ThreadPool(4)
+for call in [pool.spawn(relay.publish, "{room}", data) for data in "abcd"]:
+    call.get(timeout={PATIENCE / 2})
+"""
+    program = Process(stack, [sys.executable, "-Bc", code], {"PYTHONPATH": str(PACKAGE)})
+    assert program.ended() == 0, "".join(program.lines)
+    assert sorted(stored(wrs, room)) == [*"abcd"]
