@@ -30,9 +30,13 @@ fn send(cluster: &mut Cluster, at: At, users: usize, data: &str) -> Conn {
     conn
 }
 
+/// A large request can wait a few times for room for its copies.
 fn response(cluster: &mut Cluster, conn: Conn) -> Value {
-    cluster.advance(Duration::from_millis(1));
-    serde_json::from_slice(&cluster.response(conn).unwrap().body).unwrap()
+    let response = (0..20).find_map(|_| {
+        cluster.advance(Duration::from_millis(1));
+        cluster.response(conn)
+    });
+    serde_json::from_slice(&response.unwrap().body).unwrap()
 }
 
 /// Returns the results of such a request, and the number of peer messages that it has taken.
