@@ -26,6 +26,7 @@ pub(crate) mod inspection;
 pub(crate) mod json_message;
 pub(crate) mod jsonp;
 pub(crate) mod message_key;
+pub(crate) mod message_options;
 mod meta;
 pub(crate) mod operator;
 mod page;

@@ -29,6 +29,7 @@ mod settings_table;
 #[cfg(test)]
 pub(crate) mod settings_tests;
 pub(crate) mod storage;
+pub(crate) mod task_options;
 pub(crate) mod wildcard_table;
 
 // It is defined below the configuration, which names the channels of listeners.
