@@ -6,10 +6,9 @@ use bytes::{BufMut, BytesMut};
 use http::StatusCode;
 use serde_json::value::RawValue;
 use smallvec::SmallVec;
-use wrs_storage::protocol::Wait;
 
-use super::json_message::{JsonMessage, MessageFields, str_field};
-use super::message_key::{KeyName, KeyParameters, MessageKey, digest, header_digest};
+use super::json_message::{Defaults, JsonMessage, MessageFields, str_field};
+use super::message_key::{KeyName, KeyParameters, digest, header_digest};
 use super::meta::{check_user, requested_meta, user_field};
 use super::problem::{Problem, malformed};
 use super::response::{put_json_text, put_message};
@@ -22,8 +21,7 @@ use crate::base::text;
 use crate::codec::events::put_cursor;
 use crate::codec::http::{RequestHead, put_decimal};
 use crate::codec::members::{self, BodyFault};
-use crate::codec::message::{Kind, document_bytes_max};
-use crate::codec::meta::MessageMeta;
+use crate::codec::message::document_bytes_max;
 use crate::codec::trace::TraceContext;
 use crate::settings::Config;
 
@@ -76,19 +74,8 @@ const HEADERS: Schema = Schema {
 /// A message of a batch.
 #[derive(Debug)]
 pub(crate) struct BatchEntry {
-    pub(crate) kind: Kind,
-    pub(crate) payload: Vec<u8>,
-    /// The requested user and event name. The caller must check that the request may set the user.
-    pub(crate) meta: MessageMeta,
-    /// The idempotency key, not yet scoped to its publisher.
-    pub(crate) key: Option<MessageKey>,
-    /// How long a task waits before it is ready.
-    pub(crate) wait: Wait,
-    /// The task's group, which is validated together with its channel.
-    pub(crate) group: Option<Arc<str>>,
-    pub(crate) replaces: bool,
-    /// Only a work queue stores it. The request's own headers do not apply, because a client may batch unrelated callers.
-    pub(crate) trace: Option<TraceContext>,
+    /// The request's own trace headers do not apply to it, because a client may batch unrelated callers.
+    pub(crate) message: JsonMessage,
     /// A channel token for this message only. It is hashed once, because it can be long and is checked for each channel.
     pub(crate) token: Option<TokenHash>,
 }
@@ -120,7 +107,7 @@ impl BatchRequest {
     }
 
     pub(crate) fn group(&self, index: usize) -> Option<&Arc<str>> {
-        self.pair(index)?.1.group.as_ref()
+        self.pair(index)?.1.message.options.group()
     }
 }
 
@@ -156,11 +143,12 @@ pub(crate) fn read_batch(
         let index = request.entries.len();
         // A key is ASCII, so the first byte keeps this input apart from every key of a single message.
         let key = key.map(|key| KeyName::Own(digest(&[&[0xFD], &key.to_le_bytes(), &(index as u64).to_le_bytes()])));
-        let defaults = Defaults { wait, key, resent_ms };
+        let defaults = Defaults { wait, key, resent_ms, trace: None };
         let (channels, mut entry) = read_entry(fields, defaults, config).map_err(|problem| locate(index, problem))?;
-        entry.meta.user = entry.meta.user.or_else(|| meta.user.clone());
-        entry.meta.name = entry.meta.name.or_else(|| meta.name.clone());
-        bytes = bytes.saturating_add(entry.payload.len().saturating_mul(channels.len()));
+        let own = &mut entry.message.options.meta;
+        own.user = own.user.take().or_else(|| meta.user.clone());
+        own.name = own.name.take().or_else(|| meta.name.clone());
+        bytes = bytes.saturating_add(entry.message.payload.len().saturating_mul(channels.len()));
         request.entries.push(entry);
         request.pairs.extend(channels.into_iter().map(|channel| BatchPair { channel, entry: index }));
         if request.pairs.len() > PAIRS_MAX { Err(too_many_pairs()) } else { Ok(()) }
@@ -242,14 +230,6 @@ fn message_list(value: Option<&RawValue>) -> Result<SmallVec<&RawValue, 1>, Prob
     }
 }
 
-/// The request's default values for fields that an entry omits.
-#[derive(Clone, Copy)]
-struct Defaults {
-    wait: Wait,
-    key: Option<KeyName>,
-    resent_ms: Option<u32>,
-}
-
 /// The channels of one entry, which usually has only one.
 type ChannelNames = SmallVec<Arc<str>, 1>;
 
@@ -277,19 +257,17 @@ fn read_entry(
     let [kind, name, key, resent, token, user, delay, at, group, replace] =
         optional.map(|value| value.filter(|value| value.get() != "null"));
     let channels = channel_names(channels)?;
-    let JsonMessage { kind, payload, name, key, resent_ms, wait, group, replaces } =
-        JsonMessage::parse(MessageFields { data, kind, name, key, resent, delay, at, group, replace }, config)?;
-    let wait = if delay.or(at).is_some() { wait } else { defaults.wait };
-    let key = MessageKey::new(key.or(defaults.key), resent_ms.or(defaults.resent_ms))?;
-    let user = user.map(user_field).transpose()?.flatten();
-    user.as_deref().map_or(Ok(()), check_user)?;
-    let meta = MessageMeta { user: user.map(Into::into), name };
     let trace = traceparent.and_then(|parent| {
         let state = str_field("tracestate", tracestate).ok().flatten().unwrap_or_default();
         TraceContext::parse(&str_field("traceparent", Some(parent)).ok()??, &state)
     });
+    let fields = MessageFields { data, kind, name, key, resent, delay, at, group, replace };
+    let mut message = JsonMessage::parse(fields, Defaults { trace, ..defaults }, config)?;
+    let user = user.map(user_field).transpose()?.flatten();
+    user.as_deref().map_or(Ok(()), check_user)?;
+    message.options.meta.user = user.map(Into::into);
     let token = str_field("token", token)?.as_deref().map(TokenHash::of);
-    Ok((channels, BatchEntry { kind, payload, wait, group, replaces, trace, meta, key, token }))
+    Ok((channels, BatchEntry { message, token }))
 }
 
 /// Writes the body of a response, with the channel and the outcome of each pair. Its `message` explains the first failure.

@@ -12,12 +12,16 @@ use wrs_storage::protocol::Wait;
 
 use super::check_name;
 use super::message_key::{KEY_CHARS_MAX, KeyName, MessageKey, resent_field};
+use super::message_options::MessageOptions;
 use super::problem::{Problem, malformed};
 use super::queue::{group_field, replace_field};
 use super::wait;
 use crate::base::error_code::ErrorCode;
 use crate::codec::json::unescape;
 use crate::codec::message::Kind;
+use crate::codec::meta::MessageMeta;
+use crate::codec::trace::TraceContext;
+use crate::model::task_options::TaskOptions;
 use crate::settings::Config;
 
 /// For `#[serde(default, deserialize_with)]`: keeps `null` apart from a missing field.
@@ -61,19 +65,20 @@ pub(crate) struct MessageFields<'a> {
 pub(crate) struct JsonMessage {
     pub(crate) kind: Kind,
     pub(crate) payload: Vec<u8>,
-    pub(crate) name: Option<Arc<str>>,
-    /// The idempotency key. Equal text in an `Idempotency-Key` header gives an equal value.
+    pub(crate) options: MessageOptions,
+}
+
+/// The options of a message that do not come from its [`MessageFields`], or that apply if it omits a field.
+#[derive(Default)]
+pub(crate) struct Defaults {
+    pub(crate) wait: Wait,
     pub(crate) key: Option<KeyName>,
     pub(crate) resent_ms: Option<u32>,
-    /// How long a task waits before it is ready.
-    pub(crate) wait: Wait,
-    /// The task's group, which is validated together with its channel.
-    pub(crate) group: Option<Arc<str>>,
-    pub(crate) replaces: bool,
+    pub(crate) trace: Option<TraceContext>,
 }
 
 impl JsonMessage {
-    pub(crate) fn parse(fields: MessageFields, config: &Config) -> Result<Self, Problem> {
+    pub(crate) fn parse(fields: MessageFields, defaults: Defaults, config: &Config) -> Result<Self, Problem> {
         let data = fields.data.ok_or_else(|| malformed("The field \"data\" is required."))?;
         let text = || string_field("data", Some(data)).map(Option::unwrap_or_default);
         let string = data.get().strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
@@ -89,18 +94,18 @@ impl JsonMessage {
             Some(_) => return Err(malformed("The field \"type\" must be \"text\" or \"binary\".")),
         };
         let (name, key) = (str_field("name", fields.name)?, str_field("key", fields.key)?);
-        let message = JsonMessage::new(kind, payload, name, key, config)?;
-        Ok(JsonMessage {
-            wait: wait::in_fields(fields.delay.map(RawValue::get), fields.at.map(RawValue::get))?.unwrap_or_default(),
-            resent_ms: fields.resent.map(resent_field).transpose()?,
+        let mut message = JsonMessage::new(kind, payload, name, key, config)?;
+        let wait = wait::in_fields(fields.delay.map(RawValue::get), fields.at.map(RawValue::get))?;
+        let resent_ms = fields.resent.map(resent_field).transpose()?.or(defaults.resent_ms);
+        let task = TaskOptions {
+            wait: wait.unwrap_or(defaults.wait),
             group: fields.group.map(group_field),
             replaces: fields.replace.map_or(Ok(false), replace_field)?,
-            ..message
-        })
-    }
-
-    pub(crate) fn message_key(&self) -> Result<Option<MessageKey>, Problem> {
-        MessageKey::new(self.key, self.resent_ms)
+            trace: defaults.trace,
+        };
+        message.options.task = task.into_shared();
+        message.options.key = MessageKey::new(message.options.key.map(|key| key.name).or(defaults.key), resent_ms)?;
+        Ok(message)
     }
 
     /// Checks a message that was decoded from another format.
@@ -122,15 +127,8 @@ impl JsonMessage {
             key => key.map(|key| KeyName::parse(key.as_bytes())),
         };
         name.as_deref().map(check_name).transpose()?;
-        Ok(JsonMessage {
-            kind,
-            payload,
-            name: name.as_deref().map(Arc::from),
-            key,
-            resent_ms: None,
-            wait: Wait::NONE,
-            group: None,
-            replaces: false,
-        })
+        let meta = MessageMeta { user: None, name: name.as_deref().map(Arc::from) };
+        let options = MessageOptions { meta, key: MessageKey::new(key, None)?, task: None };
+        Ok(JsonMessage { kind, payload, options })
     }
 }

@@ -6,7 +6,7 @@ use super::message_key::MessageKey;
 use crate::codec::meta::MessageMeta;
 use crate::model::task_options::TaskOptions;
 
-/// What a publisher has requested for a message. A parser has checked only the syntax. `protocol::publish` checks the rest, which
+/// What a publisher has requested for a message. A parser has checked only the syntax. `Publish::check` checks the rest, which
 /// depends on the channel and on the publisher's rights.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct MessageOptions {
@@ -16,4 +16,23 @@ pub(crate) struct MessageOptions {
     pub(crate) key: Option<MessageKey>,
     /// See [`TaskOptions::into_shared`].
     pub(crate) task: Option<Arc<TaskOptions>>,
+}
+
+impl MessageOptions {
+    pub(crate) fn group(&self) -> Option<&Arc<str>> {
+        self.task.as_ref()?.group.as_ref()
+    }
+
+    /// The task's `at`, in milliseconds since 1970.
+    pub(crate) fn at(&self) -> Option<u64> {
+        self.task.as_ref()?.wait.until()
+    }
+
+    /// Adds the time that the request's upload has taken to `resent`.
+    #[inline]
+    pub(crate) fn add_upload_time(&mut self, seconds: impl FnOnce() -> u16) {
+        if let Some(key) = self.key.as_mut().filter(|key| key.resent_ms.is_some()) {
+            *key = key.after_upload(seconds());
+        }
+    }
 }

@@ -1,23 +1,28 @@
 //! Parses the messages of a publish, and requests for workers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use http::StatusCode;
 use serde_json::value::RawValue;
 
-use super::Response;
 use super::create::media_type;
-use super::message_key::{KeyName, MessageKey, NumberedKey, header_digest};
-use super::parameters::{span, whole};
+use super::message_key::{KeyName, KeyParameters, MessageKey, NumberedKey, header_digest};
+use super::message_options::MessageOptions;
+use super::meta::requested_meta;
+use super::parameters::{span, switch, whole};
 use super::problem::Problem;
+use super::request_warnings::refuse_task_parameters;
+use super::{Response, wait};
 use crate::base::cursor::Cursor;
 use crate::base::error_code::ErrorCode;
 use crate::codec::events::{escape_line_separators, put_cursor};
-use crate::codec::http::{FieldName, Fields, Query, put_decimal};
+use crate::codec::http::{FieldName, Fields, Query, RequestHead, put_decimal};
 use crate::codec::message::Kind;
 use crate::model::pattern::envelope::{self, Envelope, Malformed};
 use crate::model::refusal::PublishError;
+use crate::model::task_options::TaskOptions;
 
 /// The maximum number of messages in one request.
 pub(crate) const POSTED_MAX: usize = 4_096;
@@ -89,7 +94,7 @@ impl Posted {
     }
 
     /// Reads the messages as the tasks of a work queue from now on.
-    pub(crate) fn use_as_tasks(&mut self) -> Result<(), Problem> {
+    fn use_as_tasks(&mut self) -> Result<(), Problem> {
         if self.layout != Layout::Lines {
             return Ok(());
         }
@@ -101,7 +106,7 @@ impl Posted {
         self.closes
     }
 
-    pub(crate) fn message_key(&self, resent_ms: Option<u32>) -> Result<Option<MessageKey>, Problem> {
+    fn message_key(&self, resent_ms: Option<u32>) -> Result<Option<MessageKey>, Problem> {
         MessageKey::new(self.numbered.map(KeyName::Numbered).or(self.key.map(KeyName::Own)), resent_ms)
     }
 
@@ -132,6 +137,44 @@ impl Posted {
     /// endpoint, which waits for the reply.
     pub(crate) fn require_replies(&self) -> Result<(), Problem> {
         self.messages().try_for_each(|(_, payload)| check_reply(payload))
+    }
+}
+
+/// A publish to one channel, or the close of its stream.
+#[derive(Debug)]
+pub(crate) struct PostedPublish {
+    pub(crate) posted: Posted,
+    pub(crate) options: MessageOptions,
+    pub(crate) wants_strict_keys: bool,
+}
+
+impl PostedPublish {
+    /// Reads all that does not depend on the kind of channel. [`PostedPublish::read_task_options`] reads the rest.
+    #[inline]
+    pub(crate) fn read(head: &RequestHead, body: &Bytes, closes: bool) -> Result<Self, Problem> {
+        let meta = requested_meta(&head.headers)?;
+        let posted = Posted::read_for(closes, &head.headers, body.clone())?;
+        let KeyParameters { is_strict, resent_ms } = KeyParameters::read(head.target.query())?;
+        let key = posted.message_key(resent_ms)?.map(|key| key.for_close(closes));
+        Ok(PostedPublish { posted, options: MessageOptions { meta, key, task: None }, wants_strict_keys: is_strict })
+    }
+
+    /// Reads the options of tasks, or refuses them if the channel is not a work queue.
+    #[inline]
+    pub(crate) fn read_task_options(&mut self, head: &RequestHead, is_queue: bool) -> Result<(), Problem> {
+        let query = head.target.query();
+        if !is_queue {
+            return refuse_task_parameters(query);
+        }
+        self.posted.use_as_tasks()?;
+        let task = TaskOptions {
+            wait: wait::in_query(query)?.unwrap_or_default(),
+            group: query.first("group").map(Arc::from),
+            replaces: switch(query, "replace")?.unwrap_or(false),
+            trace: head.headers.trace_context(),
+        };
+        self.options.task = task.into_shared();
+        Ok(())
     }
 }
 
@@ -272,16 +315,16 @@ impl Response {
     pub(crate) fn task_receipt(
         cursor: Option<Cursor>,
         clients: u64,
-        (group, replaces, at): (Option<&str>, bool, Option<u64>),
+        task: &TaskOptions,
         has_strict_keys: bool,
     ) -> Response {
         let cursor = cursor.map(|cursor| cursor.to_string());
         let mut data = serde_json::json!({"cursor": cursor, "clients": clients});
         if let Some(fields) = data.as_object_mut() {
             fields.extend(has_strict_keys.then(|| ("keys".to_owned(), "strict".into())));
-            fields.extend(group.map(|group| ("group".to_owned(), group.into())));
-            fields.extend(at.map(|at| ("at".to_owned(), at.into())));
-            fields.extend(replaces.then(|| ("replace".to_owned(), true.into())));
+            fields.extend(task.group.as_deref().map(|group| ("group".to_owned(), group.into())));
+            fields.extend(task.wait.until().map(|at| ("at".to_owned(), at.into())));
+            fields.extend(task.replaces.then(|| ("replace".to_owned(), true.into())));
         }
         Response::data("Success: the message was sent.", &data)
     }

@@ -1,6 +1,6 @@
 //! `POST /messages`: publishes messages to many channels. A *pair* is one message for one channel, and has its own result.
 //!
-//! Each pair is checked like a single POST. A large batch takes several *steps*, each a deferred task, so that it does not delay other
+//! Each pair is a `Publish`, and is checked like a single POST. A large batch takes several *steps*, each a deferred task, so that it does not delay other
 //! clients. The pairs of a step that go to histories in memory are published together, as one multicast. The pairs of a
 //! channel that is being created wait, and keep their order. A request with one pair, which the client libraries mostly send, is published
 //! at once, and its receipt precedes the deliveries.
@@ -95,8 +95,8 @@ impl Batches {
         let principal = authenticate(io, request.head)?.for_many_channels();
         let mut warnings = crate::api::Warnings::default();
         let mut content = read_batch(request.head, request.body, io.cx.config, &mut warnings)?;
-        for key in content.entries.iter_mut().filter_map(|entry| entry.key.as_mut()) {
-            *key = key.after_upload(io.transport.upload_seconds(request.conn()));
+        for entry in &mut content.entries {
+            entry.message.options.add_upload_time(|| io.transport.upload_seconds(request.conn()));
         }
         io.transport.response_options().set_warnings(request.conn(), warnings);
         let pairs = content.pairs.len();

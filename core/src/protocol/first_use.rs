@@ -3,16 +3,14 @@
 //! This applies to a name that is *absent* from the catalogue, *unconfirmed* (some live node may not have applied its creation yet), or
 //! *fenced* (the channel may be about to be deleted as unused, or must be converted).
 
+use super::checked_publish::{Publish, Target};
 use super::io::Io;
-use super::keys::StoredKeys;
 use super::outcomes::CATALOGUE_FULL;
 use super::parked::ParkedRequests;
 use super::request::{HttpRequest, authenticate, authorize, needs_upgrade, require_api_token, shutting_down};
-use crate::api::message_key::KeyParameters;
 use crate::api::problem::Problem;
-use crate::api::request_warnings::refuse_task_parameters;
 use crate::api::route::ChannelCall;
-use crate::api::{HookCall, Posted, RETRY_AFTER, Response};
+use crate::api::{HookCall, Posted, PostedPublish, RETRY_AFTER, Response};
 use crate::auth::admission::Credentials;
 use crate::auth::grant::{Denied, Intent};
 use crate::base::error_code::ErrorCode;
@@ -133,11 +131,9 @@ pub(super) fn serve(
         ChannelCall::Connect => request.upgrade(io.cx.config).and_then(|_| request.check_new_client(&io.cx))?,
         ChannelCall::Events | ChannelCall::Stream => request.check_new_client(&io.cx)?,
         ChannelCall::Publish | ChannelCall::Close => {
-            let meta = request.message_meta(io, principal.identity())?;
             let closes = call == ChannelCall::Close;
-            let posted = Posted::read_for(closes, &request.head.headers, request.body.clone())?;
-            let parameters = KeyParameters::read(request.query())?;
-            let key = posted.message_key(parameters.resent_ms)?;
+            let mut post = PostedPublish::read(request.head, request.body, closes)?;
+            Publish::of_post(&post).check(io, Target::Absent(&name), || principal.has_api_token())?;
             let is_absent = io.broker.catalogue().find(name.as_str()).is_none();
             let settings = io.broker.namespaces().get(name.namespace()).map(|namespace| &namespace.settings);
             if closes
@@ -146,16 +142,14 @@ pub(super) fn serve(
             {
                 return Err(Problem::not_closable());
             }
-            if io.broker.can_publish_without_channel(&name) && !is_forwarding_delayed(io, request, &name, &posted) {
-                refuse_task_parameters(request.query())?;
+            if io.broker.can_publish_without_channel(&name) && !is_forwarding_delayed(io, request, &name, &post.posted)
+            {
+                post.read_task_options(request.head, false)?;
+                post.options.add_upload_time(|| io.transport.upload_seconds(request.conn()));
                 let client = (adapter, request.conn(), request.from);
-                let key = key.map(|key| key.after_upload(io.transport.upload_seconds(request.conn())));
-                let keys = StoredKeys::of_absent(io, (&principal, &name), key, parameters.is_strict);
-                let batch = (keys.options(), meta.borrowed());
-                let pending =
-                    io.broker.publish_absent(&mut io.cx, client, (&name, &principal), batch, posted.messages())?;
-                let Some(publisher) = pending else {
-                    return Ok(Some(Response::receipt(None, 0, parameters.is_strict)));
+                let Some(publisher) = Publish::of_post(&post).send_without_channel(io, client, (&name, &principal))?
+                else {
+                    return Ok(Some(Response::receipt(None, 0, post.wants_strict_keys)));
                 };
                 await_receipt(io, publisher);
                 return Ok(None);

@@ -6,6 +6,7 @@
 // What adapters share.
 pub(crate) mod adapter;
 mod admission;
+mod checked_publish;
 mod clients;
 mod eviction;
 mod first_use;
@@ -23,6 +24,7 @@ mod request;
 mod routing;
 mod sessions;
 mod streaming;
+mod task_checks;
 mod tasks;
 
 // The adapters.

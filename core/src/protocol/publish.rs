@@ -5,20 +5,15 @@ use std::time::Duration;
 
 use ::http::StatusCode;
 use bytes::Bytes;
-use wrs_storage::protocol::Wait;
 
 use super::adapter::{Adapter, NodeEvent};
+use super::checked_publish::{Publish, Target, Via, check_user, published_meta};
 use super::io::Io;
-use super::keys::StoredKeys;
-use super::request::{
-    HttpRequest, authorize, channel, check_task_name, check_wait, is_queue, refuse_queue, task_group, verify_api_token,
-};
-use crate::api::message_key::{KeyParameters, MessageKey};
-use crate::api::parameters::switch;
+use super::request::{HttpRequest, authorize, channel, refuse_queue};
+use crate::api::message_key::KeyParameters;
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
-use crate::api::request_warnings::refuse_task_parameters;
-use crate::api::{Posted, RETRY_AFTER, Receipts, Response, WorkerRequest, wait};
+use crate::api::{PostedPublish, RETRY_AFTER, Receipts, Response, WorkerRequest, requested_meta};
 use crate::auth::grant::{Grant, Intent};
 use crate::base::cursor::Cursor;
 use crate::base::error_code::ErrorCode;
@@ -27,12 +22,11 @@ use crate::base::serial_map::SerialMap;
 use crate::broker::bus::interface::{AdapterId, Batch, Key, Notification, Tag};
 use crate::broker::clients::publishes::Publisher;
 use crate::broker::router::table::FirstHop;
-use crate::broker::router::{BatchOptions, NewMessage, Placement};
 use crate::client_memory::Charge;
 use crate::codec::meta::MessageMeta;
-use crate::codec::trace::TraceContext;
 use crate::model::pattern::To;
 use crate::model::refusal::PublishError;
+use crate::model::task_options::TaskOptions;
 
 pub(super) const ID: AdapterId = AdapterId(3);
 
@@ -63,8 +57,8 @@ impl Replies {
 #[derive(Debug)]
 enum Stage {
     /// The rate limit delays the messages. The `delay` of tasks starts afterwards.
-    DelayedBatch(Box<(Posted, Option<MessageKey>)>),
-    DelayedRequest(Bytes, Replies),
+    DelayedBatch(Box<PostedPublish>),
+    DelayedRequest(Box<(MessageMeta, Bytes)>, Replies),
     Receipt,
     Replies(Replies),
 }
@@ -72,21 +66,12 @@ enum Stage {
 #[derive(Debug)]
 struct Pending {
     publisher: Publisher,
-    meta: MessageMeta,
     stage: Stage,
     /// For a delayed body, and for replies.
     charge: Option<Charge>,
-    task: Option<Box<TaskOptions>>,
+    /// The options that the receipt repeats.
+    task: Option<Arc<TaskOptions>>,
     has_strict_keys: bool,
-}
-
-/// The parameters of a request that adds tasks.
-#[derive(Debug)]
-struct TaskOptions {
-    wait: Wait,
-    group: Option<Arc<str>>,
-    replaces: bool,
-    trace: Option<TraceContext>,
 }
 
 impl Pending {
@@ -102,23 +87,11 @@ pub(super) struct Publishers {
     receipts: Receipts,
 }
 
-#[inline(never)]
-fn task_options(io: &mut Io, request: &HttpRequest, grant: &Grant) -> Result<Box<TaskOptions>, Problem> {
-    let query = request.query();
-    let (group, replaces) = (query.first("group").map(Arc::from), switch(query, "replace")?.unwrap_or(false));
-    let has_api_token =
-        || io.cx.config.auth.as_ref().is_some_and(|auth| verify_api_token(&auth.token, request.head, &[]).is_ok());
-    let group = task_group(io, grant, (group.as_ref(), replaces), has_api_token)?;
-    let wait = wait::in_query(query)?.unwrap_or_default();
-    check_wait(io.broker, grant, wait)?;
-    Ok(Box::new(TaskOptions { wait, group, replaces, trace: request.head.headers.trace_context() }))
-}
-
 /// The size of the request's headers that are copied for each message after the first.
 #[cold]
-fn repeated_bytes(posted: &Posted, meta: &MessageMeta, task: Option<&TaskOptions>) -> usize {
-    let trace = task.and_then(|task| task.trace.as_ref()).map_or(0, |trace| trace.size() as usize);
-    posted.messages().skip(1).count() * (meta.borrowed().encoded_len(0) + trace)
+fn repeated_bytes(PostedPublish { posted, options, .. }: &PostedPublish, grant: &Grant) -> usize {
+    let trace = options.task.as_ref().and_then(|task| task.trace.as_ref()).map_or(0, |trace| trace.size() as usize);
+    posted.messages().skip(1).count() * (published_meta(&options.meta, grant.identity()).encoded_len(0) + trace)
 }
 
 impl Publishers {
@@ -130,35 +103,26 @@ impl Publishers {
         closes: bool,
     ) -> Result<Option<Response>, Problem> {
         let grant = authorize(io.broker, request.head, id, Intent::Publish)?;
-        let meta = request.message_meta(io, grant.identity())?;
-        check_task_name(io.broker, &grant, meta.name.as_deref())?;
         if io.broker.catalogue().feeds().is_feed(id) {
             return Err(PublishError::Feed.into());
         }
         if closes && !io.broker.catalogue().is(id, |channel| channel.closable) {
             return Err(Problem::not_closable());
         }
-        let mut posted = Posted::read_for(closes, &request.head.headers, request.body.clone())?;
-        let parameters = KeyParameters::read(request.query())?;
-        let key = posted.message_key(parameters.resent_ms)?;
-        let key = key.map(|key| key.after_upload(io.transport.upload_seconds(request.conn())));
-        match FirstHop::for_channel(channel(io.broker, id)?) {
+        let channel = channel(io.broker, id)?;
+        let mut post = PostedPublish::read(request.head, request.body, closes)?;
+        post.read_task_options(request.head, channel.queue().is_some())?;
+        post.options.add_upload_time(|| io.transport.upload_seconds(request.conn()));
+        Publish::of_post(&post).check(io, Target::Channel(&grant), || request.has_api_token(io.cx.config))?;
+        match FirstHop::for_channel(channel) {
             FirstHop::Plain(To::Sender) => {
-                refuse_task_parameters(request.query())?;
                 io.broker.record_use(&mut io.cx, grant.channel());
-                return Ok(Some(Response::echoed(&posted)));
+                return Ok(Some(Response::echoed(&post.posted)));
             }
-            FirstHop::Envelopes(_) => posted.require_replies()?,
+            FirstHop::Envelopes(_) => post.posted.require_replies()?,
             FirstHop::Plain(_) | FirstHop::Store => {}
         }
-        let task = if is_queue(io.broker, id) {
-            posted.use_as_tasks()?;
-            Some(task_options(io, request, &grant)?)
-        } else {
-            refuse_task_parameters(request.query())?;
-            None
-        };
-        if !io.transport.accepts_copies(|| repeated_bytes(&posted, &meta, task.as_deref())) {
+        if !io.transport.accepts_copies(|| repeated_bytes(&post, &grant)) {
             return Err(io.memory_exhausted());
         }
         let publisher = Publisher {
@@ -167,39 +131,38 @@ impl Publishers {
             conn: request.conn(),
             from: request.from,
         };
-        let delay = io.delay_publish(request.conn(), || posted.messages().count().max(1));
+        let delay = io.delay_publish(request.conn(), || post.posted.messages().count().max(1));
         let charge = delay
-            .map(|_| io.cx.env.memory.try_charge(posted.as_sent().1.len()))
+            .map(|_| io.cx.env.memory.try_charge(post.posted.as_sent().1.len()))
             .transpose()
             .map_err(|_| io.memory_exhausted())?;
         io.note_user(request.conn(), publisher.grant.identity().map(|identity| identity.user().clone()));
         io.defer(request.stream, publisher.tag, id, delay.unwrap_or(io.cx.now + RECEIPT_TIMEOUT));
+        let (task, has_strict_keys) = (post.options.task.clone(), post.wants_strict_keys);
         let stage = match delay {
             Some(_) => {
                 io.broker.watch_token(&mut io.cx, request.conn(), &publisher.grant);
-                Stage::DelayedBatch(Box::new((posted, key)))
+                Stage::DelayedBatch(Box::new(post))
             }
-            None => send_batch(io, &publisher, &meta, &posted, (key, parameters.is_strict), task.as_deref()),
+            None => send_batch(io, &publisher, &post),
         };
-        self.pending.insert(
-            publisher.tag.key,
-            Pending { publisher, meta, stage, charge, task, has_strict_keys: parameters.is_strict },
-        );
+        self.pending.insert(publisher.tag.key, Pending { publisher, stage, charge, task, has_strict_keys });
         Ok(None)
     }
 
     /// Responds to a request whose messages the broker already has.
     pub(super) fn await_receipt(&mut self, io: &mut Io, request: &HttpRequest, publisher: Publisher) {
         io.defer(request.stream, publisher.tag, publisher.grant.channel(), io.cx.now + RECEIPT_TIMEOUT);
-        let (key, meta) = (publisher.tag.key, MessageMeta::default());
+        let key = publisher.tag.key;
         let has_strict_keys = KeyParameters::read(request.query()).is_ok_and(|parameters| parameters.is_strict);
         self.pending
-            .insert(key, Pending { publisher, meta, stage: Stage::Receipt, charge: None, task: None, has_strict_keys });
+            .insert(key, Pending { publisher, stage: Stage::Receipt, charge: None, task: None, has_strict_keys });
     }
 
     pub(super) fn request(&mut self, io: &mut Io, request: &HttpRequest, id: ChannelId) -> Result<(), Problem> {
         let grant = authorize(io.broker, request.head, id, Intent::Publish)?;
-        let meta = request.message_meta(io, grant.identity())?;
+        let meta = requested_meta(&request.head.headers)?;
+        check_user(&meta, || request.has_api_token(io.cx.config))?;
         let WorkerRequest { question: body, replies: wanted, wait } =
             WorkerRequest::parse(request.query(), request.body)?;
         refuse_queue(io.broker, id)?;
@@ -219,11 +182,11 @@ impl Publishers {
         io.broker.watch_token(&mut io.cx, request.conn(), &publisher.grant);
         let replies = Replies { wanted, wait, received: Vec::new(), bytes: 0 };
         let stage = match delay {
-            Some(_) => Stage::DelayedRequest(body, replies),
+            Some(_) => Stage::DelayedRequest(Box::new((meta, body)), replies),
             None => send_request(io, &publisher, &meta, &body, replies),
         };
         self.pending
-            .insert(key, Pending { publisher, meta, stage, charge: Some(charge), task: None, has_strict_keys: false });
+            .insert(key, Pending { publisher, stage, charge: Some(charge), task: None, has_strict_keys: false });
         Ok(())
     }
 
@@ -248,9 +211,8 @@ impl Publishers {
         let Some(stream) = io.remove_request(pending.publisher.conn) else { return };
         let is_strict = pending.has_strict_keys;
         match pending.task.as_deref() {
-            Some(TaskOptions { group, replaces, wait, .. }) if group.is_some() || wait.until().is_some() => {
-                let options = (group.as_deref(), *replaces, wait.until());
-                io.conns().respond(stream, &Response::task_receipt(cursor, clients, options, is_strict))
+            Some(task) if task.group.is_some() || task.wait.until().is_some() => {
+                io.conns().respond(stream, &Response::task_receipt(cursor, clients, task, is_strict))
             }
             _ => io.conns().respond(stream, self.receipts.next(cursor, clients, is_strict)),
         }
@@ -289,34 +251,14 @@ impl Publishers {
     }
 }
 
-fn send_batch(
-    io: &mut Io,
-    publisher: &Publisher,
-    meta: &MessageMeta,
-    posted: &Posted,
-    (key, is_strict): (Option<MessageKey>, bool),
-    task: Option<&TaskOptions>,
-) -> Stage {
-    let placement = task.map_or_else(Placement::default, |task| Placement {
-        wait: task.wait,
-        group: task.group.as_deref(),
-        replaces: task.replaces,
-    });
-    let keys = StoredKeys::of(io, &publisher.grant, key.map(|key| key.for_close(posted.closes())), is_strict);
-    let traces = task.filter(|task| task.trace.is_some()).map_or(&[][..], |task| std::slice::from_ref(&task.trace));
-    let options = BatchOptions { placement, traces, is_receipt_first: true, ..keys.options() };
-    let meta = meta.borrowed();
-    let messages = posted.messages().map(|(kind, payload)| NewMessage { kind, payload, meta });
-    match posted.closes() {
-        true => io.broker.close_stream(&mut io.cx, publisher, options, messages),
-        false => io.broker.publish_batch(&mut io.cx, publisher, options, messages),
-    }
-
+fn send_batch(io: &mut Io, publisher: &Publisher, post: &PostedPublish) -> Stage {
+    let via = if post.posted.closes() { Via::Close } else { Via::Request { is_receipt_first: true } };
+    Publish::of_post(post).send(io, publisher, via, std::iter::empty());
     Stage::Receipt
 }
 
 fn send_request(io: &mut Io, publisher: &Publisher, meta: &MessageMeta, body: &[u8], replies: Replies) -> Stage {
-    io.broker.send_request(&mut io.cx, publisher, meta.borrowed(), body);
+    io.broker.send_request(&mut io.cx, publisher, published_meta(meta, publisher.grant.identity()), body);
     Stage::Replies(replies)
 }
 
@@ -357,18 +299,17 @@ impl Adapter for Publishers {
         let Some(pending) = self.pending.get_mut(&key) else { return };
         let (publisher, now) = (pending.publisher.clone(), io.cx.now);
         match std::mem::replace(&mut pending.stage, Stage::Receipt) {
-            Stage::DelayedBatch(delayed) => {
-                let (posted, key) = *delayed;
+            Stage::DelayedBatch(post) => {
                 // Once the messages are published, the receipt must say so even if the token ends.
                 io.broker.unwatch_token(publisher.conn);
                 io.set_deadline(publisher.conn, now + RECEIPT_TIMEOUT);
-                let key = (key, pending.has_strict_keys);
-                pending.stage = send_batch(io, &publisher, &pending.meta, &posted, key, pending.task.as_deref());
+                pending.stage = send_batch(io, &publisher, &post);
                 pending.charge = None;
             }
-            Stage::DelayedRequest(body, replies) => {
+            Stage::DelayedRequest(request, replies) => {
+                let (meta, body) = *request;
                 io.set_deadline(publisher.conn, now + replies.wait);
-                pending.stage = send_request(io, &publisher, &pending.meta, &body, replies);
+                pending.stage = send_request(io, &publisher, &meta, &body, replies);
             }
             Stage::Receipt => self.complete(io, key, |_| Err(unconfirmed("The publish was not confirmed in time."))),
             Stage::Replies(replies) => self.complete(io, key, |_| replies.response()),

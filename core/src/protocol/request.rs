@@ -1,12 +1,10 @@
 //! An HTTP request as adapters see it, the checks that they share, and common errors.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use ::http::{Method, StatusCode};
+use ::http::StatusCode;
 use bytes::Bytes;
-use wrs_storage::protocol::Wait;
 
 use super::io::Io;
 use crate::api;
@@ -15,18 +13,16 @@ use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::auth::admission::Credentials;
 use crate::auth::grant::{Grant, Intent};
-use crate::auth::identity::Identity;
 use crate::base::cursor::Since;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::{ChannelId, ConnId};
-use crate::base::name::{ChannelRef, escape, has_escape, is_spelling_of};
+use crate::base::name::has_escape;
 use crate::base::time::Time;
 use crate::broker::Broker;
 use crate::broker::bus::interface::Subscribe;
 use crate::codec::handshake;
 use crate::codec::handshake::Upgrade;
 use crate::codec::http::{FieldName, Fields, Query, RequestHead, ascii};
-use crate::codec::meta::{MessageMeta, MetaRef};
 use crate::context::Cx;
 use crate::model::channel::Channel;
 use crate::settings::{Config, Secret};
@@ -71,34 +67,10 @@ pub(super) fn deferred_cost(broker: &Broker, now: Time, head: &RequestHead) -> O
     )
 }
 
-/// Decides the metadata of a message. The user is the verified `identity`, unless a client with the API token requests another.
-pub(super) fn message_meta(
-    mut requested: MessageMeta,
-    identity: Option<&Arc<Identity>>,
-    has_api_token: impl FnOnce() -> bool,
-) -> Result<MessageMeta, Problem> {
-    check_meta(requested.borrowed(), has_api_token)?;
-    requested.user = requested.user.or_else(|| Some(identity?.user().clone()));
-    Ok(requested)
-}
-
-/// Checks the user and the event name that a client has requested.
-#[inline]
-pub(super) fn check_meta(requested: MetaRef, has_api_token: impl FnOnce() -> bool) -> Result<(), Problem> {
-    if requested.user.is_some() && !has_api_token() {
-        return Err(
-            Problem::forbidden("Publishing on behalf of a user requires the API token.").coded(ErrorCode::OtherUser)
-        );
-    }
-    Ok(())
-}
-
 impl<'r> HttpRequest<'r> {
-    /// The metadata of the messages that this request publishes. `identity` is that of its grant.
-    pub(super) fn message_meta(&self, io: &Io, identity: Option<&Arc<Identity>>) -> Result<MessageMeta, Problem> {
-        let credentials = || Credentials::of(self.query(), &self.head.headers);
-        let has_api_token = || io.cx.config.auth.as_ref().is_some_and(|auth| credentials().open_api(&auth.token));
-        message_meta(api::requested_meta(&self.head.headers)?, identity, has_api_token)
+    /// Whether the query or a header has the API token.
+    pub(super) fn has_api_token(&self, config: &Config) -> bool {
+        config.auth.as_ref().is_some_and(|auth| Credentials::of(self.query(), &self.head.headers).open_api(&auth.token))
     }
 
     pub(super) fn conn(&self) -> ConnId {
@@ -219,99 +191,14 @@ pub(super) fn refuse_queue(broker: &Broker, id: ChannelId) -> Result<(), Problem
     if is_queue(broker, id) { Err(Problem::work_queue()) } else { Ok(()) }
 }
 
-/// Checks the option `delay` or `at` of a message. With it, a user could hold a queue's places for a year.
-pub(super) fn check_wait(broker: &Broker, grant: &Grant, wait: Wait) -> Result<(), Problem> {
-    match wait {
-        Wait::NONE => Ok(()),
-        _ if !is_queue(broker, grant.channel()) => Err(Problem::needs_queue()),
-        _ if grant.is_by_rights() => Err(Problem::forbidden(
-            "A task from a user or an anonymous client may have no \"delay\" or \"at\". Remove it, or let your backend add the task \
-             with the API token or a token of the queue.",
-        )),
-        Wait::Until(time) => check_due_time(broker, time),
-        Wait::For(_) => Ok(()),
-    }
-}
-
 /// Checks the option `at`.
 pub(super) fn check_due_time(broker: &Broker, time: u64) -> Result<(), Problem> {
     api::wait::check_time(time, broker.millis())
 }
 
-/// Checks a message that is published without creating its channel, which is therefore no work queue.
-#[inline]
-pub(super) fn refuse_task_options(wait: Wait, group: Option<&Arc<str>>, replaces: bool) -> Result<(), Problem> {
-    if wait != Wait::NONE || group.is_some() || replaces { Err(Problem::needs_queue()) } else { Ok(()) }
-}
-
-/// Checks the name of a message. A handler takes a task with a schedule's name for one of its runs.
-#[inline]
-pub(super) fn check_task_name(broker: &Broker, grant: &Grant, name: Option<&str>) -> Result<(), Problem> {
-    let (schedules, queue) = (broker.schedules(), || broker.catalogue().name_of(grant.channel()));
-    if name.is_some_and(|name| !schedules.is_empty() && schedules.owns_name(queue(), name)) {
-        return require_manager(grant, "The name of a schedule");
-    }
-    Ok(())
-}
-
 pub(super) fn require_manager(grant: &Grant, what: &str) -> Result<(), Problem> {
     let detail = || format!("{what} requires the API token, or the queue's own token.").into();
     grant.check_manager().map_err(|denied| Problem { detail: detail(), ..denied.into() })
-}
-
-/// Checks the options `group` and `replace` of a message, and returns the group.
-#[inline]
-pub(super) fn task_group(
-    io: &Io,
-    grant: &Grant,
-    (group, replaces): (Option<&Arc<str>>, bool),
-    has_api_token: impl Fn() -> bool,
-) -> Result<Option<Arc<str>>, Problem> {
-    match group {
-        Some(group) => check_task_group(io, grant, group, replaces, &has_api_token),
-        None if replaces => Err(api::queue::replace_needs_group()),
-        None => Ok(None),
-    }
-}
-
-#[cold]
-fn check_task_group(
-    io: &Io,
-    grant: &Grant,
-    group: &Arc<str>,
-    replaces: bool,
-    has_api_token: &dyn Fn() -> bool,
-) -> Result<Option<Arc<str>>, Problem> {
-    let (broker, id) = (&*io.broker, grant.channel());
-    if !is_queue(broker, id) {
-        return Err(Problem::needs_queue());
-    }
-    api::queue::check_group(group)?;
-    check_group_escapes(broker, group)?;
-    // A task that keeps failing blocks its group, so a user gets only their own, and never that of a schedule.
-    if grant.is_by_rights() && grant.identity().is_none_or(|identity| !is_spelling_of(group, identity.user())) {
-        let own = grant.identity().map(|identity| format!(" to \"{}\"", escape(identity.user()))).unwrap_or_default();
-        return Err(Problem::new(
-            ::http::StatusCode::FORBIDDEN,
-            format!(
-                "A task from a user may have no \"group\" but that user's id, and one from an anonymous client none. Change it{own}, \
-             or let your backend add the task with the API token or a token of the queue."
-            ),
-        ));
-    }
-    if broker.schedules().owns_group(broker.catalogue().name_of(id), group) {
-        require_manager(grant, "The group of a schedule")?;
-    }
-    if replaces {
-        require_manager(grant, "The option \"replace\" deletes a task, so it")?;
-        let cancel = "/tasks/0a1B2c3D-1/cancel";
-        if !has_api_token()
-            && api::is_guarded(io.cx.config, broker.catalogue(), &Method::POST, &ChannelRef::Id(id), cancel)
-        {
-            return Err(Problem::guarded_channel(true));
-        }
-    }
-    Ok(Some(group.clone()))
 }
 
 /// The error for a change that some node could not read.

@@ -8,9 +8,10 @@ use std::fs;
 use std::path::Path;
 
 /// The modules in `protocol` that adapters share. Every other one is an adapter.
-const SHARED: [&str; 21] = [
+const SHARED: [&str; 23] = [
     "adapter",
     "admission",
+    "checked_publish",
     "clients",
     "eviction",
     "first_use",
@@ -29,6 +30,7 @@ const SHARED: [&str; 21] = [
     "routing",
     "sessions",
     "streaming",
+    "task_checks",
     "tasks",
 ];
 

@@ -66,8 +66,26 @@ impl Publisher {
         quotas::check(bus, self.grant.channel(), self.grant.standing(), |_| self.grant.account(self.from), sizes)
     }
 
-    /// Returns false after it has reported a refusal.
-    fn is_within_quotas<'m>(&self, bus: &mut Bus, messages: impl Iterator<Item = NewMessage<'m>>) -> bool {
+    /// Applies the checks that precede the routing of any batch. Returns false after it has reported a refusal.
+    #[inline]
+    fn admit<'m>(
+        &self,
+        bus: &mut Bus,
+        options: &BatchOptions,
+        messages: impl Iterator<Item = NewMessage<'m>> + Clone,
+    ) -> bool {
+        let channel = self.grant.channel();
+        // A receipt from memory would break the promise of a durable namespace.
+        if bus.is_conversion_due(channel) {
+            refuse(bus, self.tag, PublishError::CONVERTING);
+            return false;
+        }
+        if bus.router.exports.is_some() && exports::refuse_oversized(bus, self.tag, channel, messages.clone()) {
+            return false;
+        }
+        if options.is_repeated {
+            return true;
+        }
         let result = self.check_quotas(bus, messages.map(|message| message.payload.len()));
         result.map_err(|error| refuse(bus, self.tag, error)).is_ok()
     }
@@ -76,16 +94,6 @@ impl Publisher {
 fn refuse(bus: &mut Bus, tag: Tag, error: PublishError) {
     bus.metrics().increase(Counter::MessagesRefused, 1);
     bus.notify(tag, Notification::Refused(error));
-}
-
-/// A receipt from memory would break the promise of a durable namespace. Returns true after it has reported the refusal.
-#[inline]
-fn refuse_until_converted(bus: &mut Bus, tag: Tag, channel: ChannelId) -> bool {
-    let is_due = bus.is_conversion_due(channel);
-    if is_due {
-        refuse(bus, tag, PublishError::CONVERTING);
-    }
-    is_due
 }
 
 /// Interprets a store's response to a batch. A primary refuses one with a special cursor.
@@ -286,11 +294,7 @@ impl Publishes {
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) -> Option<Sent> {
         let (sender, first_hop) = open(bus, publisher)?;
-        if refuse_until_converted(bus, publisher.tag, sender.channel)
-            || bus.router.exports.is_some()
-                && exports::refuse_oversized(bus, publisher.tag, sender.channel, messages.clone())
-            || !options.is_counted && !publisher.is_within_quotas(bus, messages.clone())
-        {
+        if !publisher.admit(bus, &options, messages.clone()) {
             return None;
         }
         let grant = &publisher.grant;
@@ -326,10 +330,7 @@ impl Publishes {
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) {
         let Some((sender, first_hop)) = open(bus, publisher) else { return };
-        if refuse_until_converted(bus, publisher.tag, sender.channel)
-            || exports::refuse_oversized(bus, publisher.tag, sender.channel, messages.clone())
-            || !publisher.is_within_quotas(bus, messages.clone())
-        {
+        if !publisher.admit(bus, &options, messages.clone()) {
             return;
         }
         // `closable` may have been turned off since the request was checked.
@@ -357,16 +358,11 @@ impl Publishes {
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) -> Option<Sent> {
         let first_hop = bus.router.table.at(sender.slot)?.first_hop;
-        if refuse_until_converted(bus, publisher.tag, sender.channel)
-            || !options.is_counted && !publisher.is_within_quotas(bus, messages.clone())
-        {
+        debug_assert_eq!(sender.channel, publisher.grant.channel());
+        if !publisher.admit(bus, &options, messages.clone()) {
             return None;
         }
-        let tag = publisher.tag;
-        if bus.router.exports.is_some() && exports::refuse_oversized(bus, tag, sender.channel, messages.clone()) {
-            return None;
-        }
-        self.send_once(bus, tag, *sender, first_hop, options, messages)
+        self.send_once(bus, publisher.tag, *sender, first_hop, options, messages)
     }
 
     /// Records the use of a channel, and asks its directory for the count.

@@ -1,9 +1,10 @@
 //! Routing for channels with a history: to the primary, which assigns offsets, and from there to the subscribers.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use wrs_storage::protocol::{GroupRun, StrictKeys, Wait};
+use wrs_storage::protocol::{GroupRun, StrictKeys};
 
 use super::{Router, Sender};
 use crate::base::cursor::Cursor;
@@ -16,21 +17,12 @@ use crate::codec::encoding::{Encoding, HistoryPosition};
 use crate::codec::trace::TraceContext;
 use crate::codec::{frame, meta};
 use crate::effect::{Actions, Effect};
+use crate::model::task_options;
 use crate::peer_message::{LinkMessage, NodeCommand, Put};
 use crate::telemetry::metrics::Counter;
 
 /// The most requests for which the queue keeps memory while it is empty.
 const IDLE_REQUESTS: usize = 64;
-
-/// The options that position a task in its work queue.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Placement<'a> {
-    /// How long it waits before a worker can take it.
-    pub(crate) wait: Wait,
-    pub(crate) group: Option<&'a str>,
-    /// Whether it takes the place of its group's last task.
-    pub(crate) replaces: bool,
-}
 
 /// What a batch needs apart from its messages.
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,16 +34,12 @@ pub(crate) struct BatchOptions<'a> {
     pub(crate) strict_keys: Option<&'a StrictKeys>,
     /// The broker sets it from the publisher's grant.
     pub(crate) author: Author,
-    /// In a work queue, the placement of the first task.
-    pub(crate) placement: Placement<'a>,
-    /// One for each further task. If it is empty, all tasks have the name and the placement of the first.
-    pub(crate) later_placements: &'a [Placement<'a>],
-    /// Empty, or one trace context for all tasks, or one for each.
-    pub(crate) traces: &'a [Option<TraceContext>],
+    /// The options of the tasks in a work queue: none, one entry for all of them, or one for each.
+    pub(crate) tasks: &'a [Option<Arc<task_options::TaskOptions>>],
     /// Whether the receipt may be written before the deliveries. The caller must publish nothing else until it has the receipt.
     pub(crate) is_receipt_first: bool,
     /// Whether the metrics and quotas have counted the messages already, in a batch that the store has refused.
-    pub(crate) is_counted: bool,
+    pub(crate) is_repeated: bool,
     /// The size of the messages' frames, or 0 if it is not known.
     pub(crate) frames_len: usize,
 }
@@ -80,18 +68,23 @@ impl BatchOptions<'_> {
 
     #[inline]
     fn for_tasks(&self, batch: &Batch) -> TaskOptions {
-        let (Placement { wait, group, replaces }, later) = (self.placement, self.later_placements);
-        let mut groups = Vec::new();
-        if group.is_some() || later.iter().any(|task| task.group.is_some()) {
-            let count = if later.is_empty() { frame::count(BatchKeys::split(&batch.frames).1) } else { 1 };
-            groups =
-                vec![GroupRun { group: group.map(str::to_owned), count: u32::try_from(count).unwrap_or(u32::MAX) }];
-            for task in later {
-                GroupRun::push(&mut groups, task.group);
+        let mut options = TaskOptions { author: self.author, ..TaskOptions::default() };
+        if self.tasks.iter().all(Option::is_none) {
+            return options;
+        }
+        let plain = task_options::TaskOptions::default();
+        let tasks = self.tasks.iter().map(|task| task.as_deref().unwrap_or(&plain));
+        if tasks.clone().any(|task| task.group.is_some()) {
+            for task in tasks.clone().cycle().take(frame::count(BatchKeys::split(&batch.frames).1)) {
+                GroupRun::push(&mut options.groups, task.group.as_deref());
             }
         }
-        let later = later.iter().map(|task| (task.wait, task.replaces)).collect();
-        TaskOptions { author: self.author, wait, groups, replaces, later, traces: self.traces.to_vec() }
+        if tasks.clone().any(|task| task.trace.is_some()) {
+            options.traces = tasks.clone().map(|task| task.trace.clone()).collect();
+        }
+        let mut terms = tasks.map(|task| (task.wait, task.replaces));
+        (options.wait, options.replaces) = terms.next().unwrap_or_default();
+        TaskOptions { later: terms.collect(), ..options }
     }
 }
 

@@ -26,7 +26,7 @@ mod relay;
 mod shares;
 mod skipping;
 
-pub(crate) use history::{BatchOptions, Placement};
+pub(crate) use history::BatchOptions;
 pub(crate) mod table;
 
 use std::collections::VecDeque;

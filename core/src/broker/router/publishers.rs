@@ -92,7 +92,7 @@ impl Router {
         let mut frames = options.start_frames();
         let mut count = 0;
         for NewMessage { kind, payload, meta } in messages {
-            if !options.is_counted {
+            if !options.is_repeated {
                 self.metrics.message_in(pattern, payload.len());
             }
             meta.encode(&mut frames, kind.opcode(), payload);

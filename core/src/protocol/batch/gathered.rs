@@ -2,13 +2,12 @@
 
 use std::net::IpAddr;
 
-use crate::api::batch::BatchEntry;
+use crate::api::json_message::JsonMessage;
 use crate::auth::grant::Grant;
 use crate::auth::tokens::ScopedTokenId;
 use crate::broker::clients::multicast::{EncodedMessage, Multicast};
-use crate::broker::router::NewMessage;
-use crate::codec::meta::MetaRef;
 use crate::model::refusal::PublishError;
+use crate::protocol::checked_publish::new_message;
 use crate::protocol::io::Io;
 use crate::protocol::keys::StoredKeys;
 
@@ -25,8 +24,7 @@ struct Variant {
 pub(super) struct Message<'m> {
     /// Its index among the request's entries.
     pub(super) index: usize,
-    pub(super) entry: &'m BatchEntry,
-    pub(super) meta: MetaRef<'m>,
+    pub(super) message: &'m JsonMessage,
     pub(super) has_strict_keys: bool,
 }
 
@@ -44,7 +42,7 @@ impl Gathered {
         io: &mut Io,
         pair: usize,
         (grant, from): (&Grant, IpAddr),
-        Message { index, entry, meta, has_strict_keys }: Message,
+        Message { index, message, has_strict_keys }: Message,
     ) -> Result<(), PublishError> {
         let variant = Variant {
             entry: index,
@@ -54,11 +52,8 @@ impl Gathered {
         };
         self.last.take_if(|(last, _)| *last != variant);
         let (_, encoded) = self.last.get_or_insert_with(|| {
-            let keys = StoredKeys::of(io, grant, entry.key, has_strict_keys);
-            (
-                variant,
-                EncodedMessage::new(keys.options(), NewMessage { kind: entry.kind, payload: &entry.payload, meta }),
-            )
+            let keys = StoredKeys::of(io, grant, message.options.key, has_strict_keys);
+            (variant, EncodedMessage::new(keys.options(), new_message(message, grant.identity())))
         });
         io.broker.add_to_multicast(&mut io.cx, &mut self.multicast, (grant, from), encoded)?;
         self.pairs.push(pair);

@@ -26,18 +26,15 @@ use crate::base::lookup_map::{HashKey, KeyedMap};
 use crate::broker::bus::interface::{Notification, Tag};
 use crate::broker::clients::publishes::Publisher;
 use crate::broker::router::table::FirstHop;
-use crate::broker::router::{BatchOptions, NewMessage, Placement};
 use crate::client_memory::Charge;
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::model::pattern::To;
 use crate::model::refusal::PublishError;
+use crate::protocol::checked_publish::{Publish, Target, Via};
 use crate::protocol::io::Io;
-use crate::protocol::joining::{Candidate, Joiner};
-use crate::protocol::keys::StoredKeys;
+use crate::protocol::joining::{self, Joiner};
 use crate::protocol::refusal_state::Caller;
-use crate::protocol::request::{
-    channel, check_task_name, check_wait, message_meta, not_serving, refuse_task_options, task_group,
-};
+use crate::protocol::request::{channel, not_serving};
 use crate::users::{Access, NOTHING, Principal};
 
 /// The work of a delivery to one subscriber, in bytes copied.
@@ -60,7 +57,7 @@ enum State {
 pub(super) struct Append {
     first: usize,
     followers: Vec<usize>,
-    /// Whether the channel is a work queue, and one of the pairs has a group.
+    /// Whether the first pair has a group. Only then can it have followers.
     has_group: bool,
 }
 
@@ -127,7 +124,7 @@ impl Batch {
         hash_key: &HashKey,
     ) -> Self {
         let pairs = request.pairs.len();
-        let has_groups = pairs > 1 && request.entries.iter().any(|entry| entry.group.is_some());
+        let has_groups = pairs > 1 && request.entries.iter().any(|entry| entry.message.options.group().is_some());
         Batch {
             client,
             request,
@@ -205,13 +202,13 @@ impl Batch {
         let released = self.order.as_mut().and_then(|order| order.next_released(|pair| self.request.group(pair)));
         let index = released.or_else(|| self.resumed.pop_front()).or_else(|| self.unstarted.next())?;
         let (channel, entry) = self.request.pair(index)?;
-        let (target, mut work) = (target(io, channel), entry.payload.len());
+        let (target, mut work) = (target(io, channel), entry.message.payload.len());
         let mut failure = None;
         if let (Some(order), Ok(target)) = (&mut self.order, &target) {
-            if released.is_none() && !order.admit(index, target.clone(), entry.group.as_ref()) {
+            if released.is_none() && !order.admit(index, target.clone(), entry.message.options.group()) {
                 return Some((0, None));
             }
-            failure = order.failure(index, entry.group.as_ref());
+            failure = order.failure(index, entry.message.options.group());
             // The quotas have counted it in a refused append, and it is not repeated after all.
             if failure.is_some()
                 && order.is_repeated(index)
@@ -224,7 +221,7 @@ impl Batch {
             Ok(Started::Sent(publisher, append)) => {
                 work += delivery_work(io, publisher.grant.channel());
                 for follower in &append.followers {
-                    work += self.request.pair(*follower)?.1.payload.len();
+                    work += self.request.pair(*follower)?.1.message.payload.len();
                     *self.states.get_mut(*follower)? = State::Joined;
                 }
                 let tag = publisher.tag;
@@ -256,7 +253,7 @@ impl Batch {
             None => {
                 let tag = new_tag(io);
                 let Client { principal, from, .. } = &self.client;
-                let size = self.request.pair(index).map_or(0, |(_, entry)| entry.payload.len());
+                let size = self.request.pair(index).map_or(0, |(_, entry)| entry.message.payload.len());
                 let opener = io.broker.opener_for_publish(&io.cx, (&name, principal), *from, size);
                 io.broker.open(&mut io.cx, tag, &name, opener);
                 self.absent.insert(name.clone(), Ok([index].into()));
@@ -266,7 +263,7 @@ impl Batch {
         None
     }
 
-    /// Checks a pair like a single POST, and publishes it.
+    /// Checks a pair and publishes it.
     fn start(
         &mut self,
         io: &mut Io,
@@ -283,32 +280,27 @@ impl Batch {
             return Err(not_serving(io.broker));
         }
         let access = self.client.authorize(io, entry, &target)?;
-        let identity = if let Access::Granted(grant) = &access { grant.identity() } else { principal.identity() };
-        let meta = message_meta(entry.meta.clone(), identity, || principal.has_api_token())?;
-        let mut append = Append { first: index, followers: Vec::new(), has_group: false };
-        let grant = match (access, target) {
-            // The channel can appear before its creation is confirmed. Earlier pairs must not be overtaken.
-            (_, ChannelRef::Name(name)) if self.absent.get(&name).is_some() => return Ok(Started::Absent(name)),
-            (Access::Create(name), _) if io.broker.can_publish_without_channel(&name) => {
-                refuse_task_options(entry.wait, entry.group.as_ref(), entry.replaces)?;
-                let message = std::iter::once((entry.kind, &entry.payload[..]));
-                let keys = StoredKeys::of_absent(io, (principal, &name), entry.key, self.request.wants_strict_keys);
-                let (client, batch) = ((ID, *conn, *from), (keys.options(), meta.borrowed()));
-                let pending = io.broker.publish_absent(&mut io.cx, client, (&name, principal), batch, message)?;
+        // The channel can appear before its creation is confirmed. Earlier pairs must not be overtaken.
+        if let ChannelRef::Name(name) = target
+            && self.absent.get(&name).is_some()
+        {
+            return Ok(Started::Absent(name));
+        }
+        let (message, has_strict_keys) = (&entry.message, self.request.wants_strict_keys);
+        let mut publish = Publish::of_json(message, has_strict_keys);
+        publish.check(io, Target::from(&access), || principal.has_api_token())?;
+        let mut append = Append { first: index, followers: Vec::new(), has_group: message.options.group().is_some() };
+        let grant = match access {
+            Access::Granted(grant) => grant,
+            Access::Create(name) if io.broker.can_publish_without_channel(&name) => {
+                let pending = publish.send_without_channel(io, (ID, *conn, *from), (&name, principal))?;
                 return Ok(pending.map_or(Started::Done(NOBODY), |publisher| Started::Sent(publisher, append)));
             }
-            (Access::Create(name), _) => return Ok(Started::Absent(name)),
-            (Access::Granted(grant), _) => grant,
+            Access::Create(name) => return Ok(Started::Absent(name)),
         };
-        let BatchEntry { ref payload, key, wait, replaces, .. } = *entry;
-        check_wait(io.broker, &grant, wait)?;
-        check_task_name(io.broker, &grant, meta.name.as_deref())?;
-        let group = task_group(io, &grant, (entry.group.as_ref(), replaces), || principal.has_api_token())?;
         if !self.is_single() && io.broker.accepts_multicast(&mut io.cx, grant.channel()) {
             let entry_index = self.request.pairs.get(index).map_or(0, |pair| pair.entry);
-            let has_strict_keys = self.request.wants_strict_keys;
-            let message = Message { index: entry_index, entry, meta: meta.borrowed(), has_strict_keys };
-            gathered.add(io, index, (&grant, *from), message)?;
+            gathered.add(io, index, (&grant, *from), Message { index: entry_index, message, has_strict_keys })?;
             return Ok(Started::Gathered(grant.channel()));
         }
         match FirstHop::for_channel(channel(io.broker, grant.channel())?) {
@@ -316,14 +308,12 @@ impl Batch {
                 io.broker.record_use(&mut io.cx, grant.channel());
                 return Ok(Started::Done(NOBODY));
             }
-            FirstHop::Envelopes(_) => check_reply(payload)?,
+            FirstHop::Envelopes(_) => check_reply(&message.payload)?,
             FirstHop::Plain(_) | FirstHop::Store => {}
         }
 
-        append.has_group = group.is_some();
-        let mut is_counted = false;
         if let Some(order) = self.order.as_mut() {
-            is_counted = order.is_repeated(index);
+            publish.is_repeated = order.is_repeated(index);
             if append.has_group {
                 let fits = fits_append(io, &grant, &self.client, &self.request, entry);
                 append.followers = order.take_followers(index, |pair| self.request.group(pair), fits);
@@ -331,28 +321,9 @@ impl Batch {
                 order.on_sent(index, pairs.flatten().cloned(), !append.followers.is_empty());
             }
         }
-        let followers = append.followers.iter().filter_map(|pair| Some(self.request.pair(*pair)?.1));
-        let later_keys = followers.clone().filter_map(|entry| Some(entry.key?.name));
-        let keys = StoredKeys::of_batch(io, &grant, key, later_keys, self.request.wants_strict_keys);
         let publisher = Publisher { tag: new_tag(io), grant, conn: *conn, from: *from };
-        let entries = std::iter::once(entry).chain(followers.clone());
-        let mut traces = Vec::new();
-        if entries.clone().any(|entry| entry.trace.is_some()) {
-            traces.extend(entries.map(|entry| entry.trace.clone()));
-        }
-        let later = followers.map(candidate);
-        let later_placements: Vec<_> = later.clone().map(Candidate::placement).collect();
-        let options = BatchOptions {
-            placement: Placement { wait, group: group.as_deref(), replaces },
-            later_placements: &later_placements,
-            traces: &traces,
-            is_receipt_first: self.is_single(),
-            is_counted,
-            ..keys.options()
-        };
-        let first = NewMessage { kind: entry.kind, payload, meta: meta.borrowed() };
-        let messages = std::iter::once(first).chain(later.map(|next| next.message(&publisher.grant)));
-        io.broker.publish_batch(&mut io.cx, &publisher, options, messages);
+        let followers = append.followers.iter().filter_map(|pair| Some(&self.request.pair(*pair)?.1.message));
+        publish.send(io, &publisher, Via::Request { is_receipt_first: self.is_single() }, followers);
         Ok(Started::Sent(publisher, append))
     }
 
@@ -360,10 +331,9 @@ impl Batch {
     pub(super) fn on_result(&mut self, io: &mut Io, append: &Append, result: Notification) -> bool {
         match result {
             Notification::Published { cursor: end, clients } => {
-                for (pair, later) in append.pairs().zip((0..=append.followers.len() as u64).rev()) {
-                    let cursor = end.map(|end| Cursor { offset: end.offset.saturating_sub(later), ..end });
-                    let group = self.request.group(pair).filter(|_| append.has_group).cloned();
-                    let at = self.request.pair(pair).and_then(|(_, entry)| entry.wait.until());
+                for (pair, cursor) in append.pairs().zip(joining::cursors(end, append.len())) {
+                    let options = self.request.pair(pair).map(|(_, entry)| &entry.message.options);
+                    let (at, group) = options.map_or_default(|options| (options.at(), options.group().cloned()));
                     self.settle(io, pair, Ok(Receipt { cursor, clients, at, group }));
                 }
             }
@@ -424,7 +394,7 @@ impl Batch {
         let Some(((channel, entry), state)) = self.request.pair(index).zip(self.states.get_mut(index)) else { return };
         if let Err(problem) = &result {
             self.client.record_refusal(io, channel, problem);
-            if let Some((order, group)) = self.order.as_mut().zip(entry.group.as_ref()) {
+            if let Some((order, group)) = self.order.as_mut().zip(entry.message.options.group()) {
                 order.on_failed(index, group, problem);
             }
         }
@@ -486,6 +456,10 @@ impl Client {
 }
 
 impl Append {
+    fn len(&self) -> usize {
+        1 + self.followers.len()
+    }
+
     fn pairs(&self) -> impl Iterator<Item = usize> + Clone {
         std::iter::once(self.first).chain(self.followers.iter().copied())
     }
@@ -511,28 +485,13 @@ fn fits_append<'m>(
     request: &BatchRequest,
     first: &'m BatchEntry,
 ) -> impl FnMut(usize) -> bool {
-    // The key of a retry is likely to be known, which would refuse the whole append.
-    let is_retry = |entry: &BatchEntry| entry.key.is_some_and(|key| key.resent_ms.is_some());
     // A refused append is split whether or not it has idempotency keys, so ask as if it had them.
-    let may_join = !is_retry(first) && io.broker.prefers_batches(grant.channel(), true, true);
+    let may_join = io.broker.prefers_batches(grant.channel(), true, true);
     let headroom = io.broker.headroom(&io.cx, grant, client.from);
     let mut joiner =
-        Joiner::new(candidate(first), grant, client.principal.has_api_token(), headroom).filter(|_| may_join);
+        Joiner::new(&first.message, grant, client.principal.has_api_token(), headroom).filter(|_| may_join);
     move |pair| {
         let Some(((_, next), joiner)) = request.pair(pair).zip(joiner.as_mut()) else { return false };
-        next.token == first.token && !is_retry(next) && joiner.add(io, candidate(next))
-    }
-}
-
-fn candidate(entry: &BatchEntry) -> Candidate<'_> {
-    let BatchEntry { kind, ref payload, ref meta, key, wait, ref group, replaces, .. } = *entry;
-    Candidate {
-        kind,
-        payload,
-        meta: meta.borrowed(),
-        key: key.map(|key| key.name),
-        wait,
-        group: group.as_ref(),
-        replaces,
+        next.token == first.token && joiner.add(io, &next.message)
     }
 }

@@ -12,35 +12,22 @@ use super::event::Event;
 use super::operation::{ChannelAction, ChannelOperation, Operation, Parsed, Reply};
 use super::session::{Attempt, Session};
 use crate::api::json_message::JsonMessage;
-use crate::api::message_key::KeyName;
 use crate::auth::grant::Grant;
 use crate::base::cursor::Cursor;
 use crate::base::id::ChannelId;
-use crate::broker::router::Placement;
-use crate::codec::meta::MetaRef;
-use crate::protocol::io::Io;
-use crate::protocol::joining::{Candidate, Joiner};
-use crate::protocol::request::is_queue;
+use crate::protocol::joining::{self, Joiner};
 
 /// The usual size of an encoded receipt.
 const RECEIPT_BYTES: usize = 80;
 
-/// The message of a publish that can be part of a batch. A retry cannot, because the store is likely to know its idempotency key.
-fn plain_message(operation: &ChannelOperation) -> Option<&JsonMessage> {
+/// The message of a publish that can be part of a batch.
+fn joinable_message(operation: &ChannelOperation) -> Option<&JsonMessage> {
     match operation {
-        ChannelOperation { action: ChannelAction::Publish(message), reply: Reply::Frame(_), .. }
-            if message.resent_ms.is_none() =>
-        {
-            Some(message)
+        ChannelOperation { action: ChannelAction::Publish(message), reply: Reply::Frame(_), .. } => {
+            Some(message).filter(|message| joining::is_joinable(message))
         }
         _ => None,
     }
-}
-
-fn candidate(message: &JsonMessage) -> Candidate<'_> {
-    let JsonMessage { kind, ref payload, ref name, key, wait, ref group, replaces, .. } = *message;
-    let meta = MetaRef { user: None, name: name.as_deref() };
-    Candidate { kind, payload, meta, key, wait, group: group.as_ref(), replaces }
 }
 
 /// The publishes of a batch. It is empty for a single one.
@@ -49,19 +36,8 @@ pub(super) struct Joined(Vec<ChannelOperation>);
 
 impl Joined {
     /// The publishes after the first.
-    pub(super) fn later(&self) -> impl Iterator<Item = Candidate<'_>> + Clone {
-        self.0.iter().skip(1).filter_map(plain_message).map(candidate)
-    }
-
-    /// The delay, group and `replace` option of each publish after the first. Empty unless the channel is a work queue.
-    #[inline]
-    pub(super) fn later_placements(&self, io: &Io, grant: &Grant) -> Vec<Placement<'_>> {
-        let has_tasks = !self.0.is_empty() && is_queue(io.broker, grant.channel());
-        if has_tasks { self.later().map(Candidate::placement).collect() } else { Vec::new() }
-    }
-
-    pub(super) fn later_keys(&self) -> impl Iterator<Item = KeyName> {
-        self.0.iter().skip(1).filter_map(|operation| plain_message(operation)?.key)
+    pub(super) fn later(&self) -> impl Iterator<Item = &JsonMessage> + Clone {
+        self.0.iter().skip(1).filter_map(joinable_message)
     }
 
     /// The reply for the whole batch.
@@ -97,7 +73,7 @@ impl Session<'_, '_> {
     fn prepare_to_hold(&mut self, operation: &mut ChannelOperation) -> bool {
         self.resolve_name(operation);
         let is_held = self.client.queue.as_ref().is_some_and(|queue| queue.is_holding(&operation.channel));
-        let can_wait = plain_message(operation).is_some()
+        let can_wait = joinable_message(operation).is_some()
             && (is_held || self.find(&operation.channel).is_some_and(|id| self.prefers_batches(operation, id)));
         if !can_wait || self.queue().charge(operation).is_err() {
             return false;
@@ -120,25 +96,25 @@ impl Session<'_, '_> {
     }
 
     fn prefers_batches(&self, operation: &ChannelOperation, channel: ChannelId) -> bool {
-        let key = plain_message(operation).and_then(|message| message.key);
-        self.io.broker.prefers_batches(channel, operation.pipeline.is_some(), key.is_some())
+        let has_key = joinable_message(operation).is_some_and(|message| message.options.key.is_some());
+        self.io.broker.prefers_batches(channel, operation.pipeline.is_some(), has_key)
     }
 
     /// Takes the waiting publishes that can join `first`, which is being started.
     pub(super) fn join_waiting(&mut self, first: &ChannelOperation, grant: &Grant) -> Joined {
         let waiting = self.client.queue.as_ref().map_or(0, |queue| queue.joinable(&first.channel));
         let Some(message) =
-            plain_message(first).filter(|_| waiting > 0 && self.prefers_batches(first, grant.channel()))
+            joinable_message(first).filter(|_| waiting > 0 && self.prefers_batches(first, grant.channel()))
         else {
             return Joined::default();
         };
         let io = &*self.io;
         let headroom = io.broker.headroom(&io.cx, grant, self.client.info.from);
-        let joiner = Joiner::new(candidate(message), grant, self.client.principal.has_api_token(), headroom);
+        let joiner = Joiner::new(message, grant, self.client.principal.has_api_token(), headroom);
         let Some((mut joiner, queue)) = joiner.zip(self.client.queue.as_mut()) else { return Joined::default() };
         let fits = |next: &ChannelOperation| {
             (next.pipeline, &next.token) == (first.pipeline, &first.token)
-                && plain_message(next).is_some_and(|next| joiner.add(io, candidate(next)))
+                && joinable_message(next).is_some_and(|next| joiner.add(io, next))
         };
         let clone_first = || ChannelOperation {
             reply: Reply::Frame(None),
@@ -162,25 +138,19 @@ impl Session<'_, '_> {
         }
     }
 
-    /// `end` is the cursor of the batch's last message. Only the receipts of a work queue repeat the group.
+    /// `end` is the cursor of the batch's last message.
     pub(super) fn send_receipts(
         &mut self,
         operations: &[ChannelOperation],
         end: Option<Cursor>,
         clients: u64,
-        has_groups: bool,
         size_max: Option<u64>,
     ) {
         let mut out = BytesMut::with_capacity(operations.len() * RECEIPT_BYTES);
-        for (operation, later) in operations.iter().zip((0..operations.len() as u64).rev()) {
+        for (operation, cursor) in operations.iter().zip(joining::cursors(end, operations.len())) {
             let Some(id) = operation.id() else { continue };
-            let cursor = end.map(|end| Cursor { offset: end.offset.saturating_sub(later), ..end });
-            let group = plain_message(operation).and_then(|message| message.group.as_deref()).filter(|_| has_groups);
-            let at = plain_message(operation).and_then(|message| message.wait.until());
-            self.client
-                .format
-                .behavior
-                .put_event(&mut out, &Event::Receipt { id, cursor, clients, group, at, size_max });
+            let task = joinable_message(operation).and_then(|message| message.options.task.as_deref());
+            self.client.format.behavior.put_event(&mut out, &Event::receipt(id, cursor, clients, task, size_max));
         }
         if !out.is_empty() {
             self.send_encoded(out.freeze());

@@ -11,6 +11,7 @@ use crate::base::error_code::ErrorCode;
 use crate::codec::events::escape_line_separators;
 use crate::model::presence::Member;
 use crate::model::presence_state::MemberId;
+use crate::model::task_options::TaskOptions;
 
 /// The identity of a connection.
 #[derive(Serialize)]
@@ -224,7 +225,20 @@ pub(super) enum Event<'a> {
     },
 }
 
-impl Event<'_> {
+impl<'a> Event<'a> {
+    /// The receipt of a message. It repeats a task's group and `at`, so that the client can verify that they have applied.
+    #[inline]
+    pub(super) fn receipt(
+        id: &'a RawValue,
+        cursor: Option<Cursor>,
+        clients: u64,
+        task: Option<&'a TaskOptions>,
+        size_max: Option<u64>,
+    ) -> Self {
+        let (group, at) = task.map_or((None, None), |task| (task.group.as_deref(), task.wait.until()));
+        Event::Receipt { id, cursor, clients, group, at, size_max }
+    }
+
     pub(super) fn name(&self) -> &'static str {
         match self {
             Event::Hello(_) => "hello",

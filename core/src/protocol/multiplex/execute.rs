@@ -231,8 +231,8 @@ impl Session<'_, '_> {
             (Stage::Subscribing { reply, channel, .. }, Notification::Rejected(rejection)) => {
                 self.fail_on(&reply, &channel, rejection.into());
             }
-            (Stage::Publishing { reply, group, at, size_max, .. }, Notification::Published { cursor, clients }) => {
-                self.send_receipt(&reply, cursor, clients, group.as_deref(), at, size_max);
+            (Stage::Publishing { reply, task, size_max, .. }, Notification::Published { cursor, clients }) => {
+                self.send_receipt(&reply, cursor, clients, task.as_deref(), size_max);
             }
             (Stage::Publishing { reply: Reply::Batch(operations), .. }, Notification::BatchRefused) => {
                 self.publish_singly(operations)

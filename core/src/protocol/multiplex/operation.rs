@@ -4,7 +4,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::unknown_fields;
-use crate::api::json_message::{JsonMessage, MessageFields, present, str_field, string_field};
+use crate::api::json_message::{Defaults, JsonMessage, MessageFields, present, str_field, string_field};
 use crate::api::presence_state::read_value;
 use crate::api::problem::{Problem, malformed};
 use crate::base::cursor::Since;
@@ -81,7 +81,7 @@ impl ChannelOperation {
     pub(super) fn bytes(&self) -> usize {
         let message = match &self.action {
             ChannelAction::Publish(message) | ChannelAction::Request(message) => {
-                message.payload.len() + message.name.as_deref().map_or(0, str::len)
+                message.payload.len() + message.options.meta.name.as_deref().map_or(0, str::len)
             }
             ChannelAction::State(value) => value.as_deref().map_or(0, str::len),
             ChannelAction::Subscribe(_) | ChannelAction::Unsubscribe => 0,
@@ -236,6 +236,7 @@ impl Fields<'_> {
                 let Fields { data, kind, name, key, resent, delay, at, group, replace, .. } = *self;
                 ChannelAction::Publish(JsonMessage::parse(
                     MessageFields { data, kind, name, key, resent, delay, at, group, replace },
+                    Defaults::default(),
                     config,
                 )?)
             }
@@ -369,9 +370,9 @@ mod tests {
 
     #[test]
     fn a_publish_keeps_its_name_key_delay_and_pipeline() {
-        let message = published(r#""data":1,"name":"typing","key":"k1","delay":"2s""#);
+        let options = published(r#""data":1,"name":"typing","key":"k1","delay":"2s""#).options;
         assert_eq!(
-            (message.name.as_deref(), message.key.is_some(), message.wait),
+            (options.meta.name.as_deref(), options.key.is_some(), options.task.unwrap().wait),
             (Some("typing"), true, wrs_storage::protocol::Wait::For(2_000))
         );
         let last = channel_operation(r#"{"op":"publish","channel":"a:b","data":1,"pipeline":4294967295}"#);

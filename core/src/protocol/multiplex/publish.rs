@@ -17,14 +17,11 @@ use crate::auth::grant::{Denied, Intent};
 use crate::base::cursor::Cursor;
 use crate::broker::bus::interface::{Key, Notification};
 use crate::broker::clients::publishes::Publisher;
-use crate::broker::router::{BatchOptions, NewMessage, Placement};
-use crate::codec::meta::{MessageMeta, MetaRef};
 use crate::model::name::ChannelRef;
 use crate::model::pattern::Pattern;
 use crate::model::refusal::PublishError;
-use crate::protocol::io::Io;
-use crate::protocol::keys::StoredKeys;
-use crate::protocol::request::{check_task_name, check_wait, message_meta, refuse_task_options, task_group};
+use crate::model::task_options::TaskOptions;
+use crate::protocol::checked_publish::{Publish, Target, Via, new_message};
 use crate::users::Access;
 
 impl Session<'_, '_> {
@@ -35,94 +32,56 @@ impl Session<'_, '_> {
         Self::check_token(operation)?;
         self.check(&operation.channel, &Method::POST, "/messages")?;
         let ChannelAction::Publish(message) = &operation.action else { return Ok(Started::Done) };
-        let key = message.message_key()?;
         let access = self.authorize_publish(operation)?;
         let pattern = self.pattern(&access);
         let is_pub_sub = pattern == Some(Pattern::PubSub);
         self.client.is_accepted = true;
+        let mut publish = Publish::of_json(message, self.client.wants_strict_keys);
+        publish.check(self.io, Target::from(&access), || self.client.principal.has_api_token())?;
         let grant = match access {
             Access::Granted(grant) => grant,
             Access::Create(name) if self.io.broker.can_publish_without_channel(&name) => {
-                refuse_task_options(message.wait, message.group.as_ref(), message.replaces)?;
-                let user = self.client.principal.identity().map(|identity| &**identity.user());
-                let meta = MetaRef { user, name: message.name.as_deref() };
-                let message = std::iter::once((message.kind, &message.payload[..]));
                 let client = (super::ID, self.client.conn(), self.client.info.from);
-                let principal = &self.client.principal;
-                let keys = StoredKeys::of_absent(self.io, (principal, &name), key, self.client.wants_strict_keys);
-                let batch = (keys.options(), meta);
-                match self.io.broker.publish_absent(&mut self.io.cx, client, (&name, principal), batch, message)? {
-                    None => self.send_receipt(&operation.reply, None, 0, None, None, None),
+                match publish.send_without_channel(self.io, client, (&name, &self.client.principal))? {
+                    None => self.send_receipt(&operation.reply, None, 0, None, None),
                     Some(publisher) => {
-                        let key = publisher.tag.key;
-                        let reply = Self::take_reply(operation);
+                        let (key, reply) = (publisher.tag.key, Self::take_reply(operation));
                         let channel = ChannelRef::Name(name);
-                        self.begin_request(
-                            key,
-                            Stage::Publishing { reply, channel, publisher, group: None, at: None, size_max: None },
-                            false,
-                            REQUEST_TIMEOUT,
-                        );
+                        let stage = Stage::Publishing { reply, channel, publisher, task: None, size_max: None };
+                        self.begin_request(key, stage, false, REQUEST_TIMEOUT);
                     }
                 }
                 return Ok(Started::Done);
             }
             Access::Create(name) => return Ok(Started::Absent(name)),
         };
-        let requested = MessageMeta { user: None, name: message.name.clone() };
-        let meta = message_meta(requested, grant.identity(), || false)?;
-        let meta = meta.borrowed();
-        let kind = message.kind;
-        let payload = &message.payload[..];
         // A work queue has no subscriptions, so its tasks are always published as a batch.
-        check_wait(self.io.broker, &grant, message.wait)?;
-        check_task_name(self.io.broker, &grant, meta.name)?;
-        let has_api_token = || self.client.principal.has_api_token();
-        let group = task_group(self.io, &grant, (message.group.as_ref(), message.replaces), has_api_token)?;
         let subscription = self.client.subscriptions.get(grant.channel());
         let sender = subscription.map(|subscription| subscription.sender(&self.client.info.sender));
-        if let (Some(sender), Reply::Frame(None), None, true) = (&sender, &operation.reply, key, is_pub_sub)
+        if let (Some(sender), Reply::Frame(None), None, true) =
+            (&sender, &operation.reply, &message.options.key, is_pub_sub)
             && !self.io.broker.has_waiting_publishes(sender.conn)
         {
-            let message = NewMessage { kind, payload, meta };
+            let message = new_message(message, grant.identity());
             self.io.broker.publish_granted(&mut self.io.cx, sender, (&grant, self.client.info.from), message)?;
             return Ok(Started::Done);
         }
         let needs_sender = !is_pub_sub || subscription.is_some_and(|subscription| !subscription.echo);
         let sender = if needs_sender { sender } else { None };
-        let publisher = Publisher {
-            tag: self.new_tag(),
-            grant: grant.clone(),
-            conn: self.client.conn(),
-            from: self.client.info.from,
-        };
-        let joined = self.join_waiting(operation, &grant);
-        let later_placements = joined.later_placements(self.io, &grant);
-        let keys = StoredKeys::of_batch(self.io, &grant, key, joined.later_keys(), self.client.wants_strict_keys);
-        let options = BatchOptions {
-            placement: Placement { wait: message.wait, group: group.as_deref(), replaces: message.replaces },
-            later_placements: &later_placements,
-            is_counted: self.is_repeated(operation),
-            ..keys.options()
-        };
-        let later = joined.later().map(|next| next.message(&grant));
-        let messages = std::iter::once(NewMessage { kind, payload, meta }).chain(later);
-        let Io { broker, cx, .. } = &mut *self.io;
-        match &sender {
-            Some(sender) => broker.publish_as(cx, (&publisher, sender), options, messages),
-            None => broker.publish_batch(cx, &publisher, options, messages),
-        }
-        let key = publisher.tag.key;
-        let channel = operation.channel.clone();
-        let blocks = sender.is_some() || operation.pipeline.is_some() || keys.are_per_message();
-        let group = group.or_else(|| later_placements.iter().find_map(|task| task.group).map(Into::into));
-        let at = message.wait.until();
+        let publisher = Publisher { tag: self.new_tag(), grant, conn: self.client.conn(), from: self.client.info.from };
+        publish.is_repeated = self.is_repeated(operation);
+        let joined = self.join_waiting(operation, &publisher.grant);
+        let via = sender.as_ref().map_or(Via::Request { is_receipt_first: false }, Via::Subscription);
+        let has_many_keys = publish.send(self.io, &publisher, via, joined.later());
+
+        let (key, channel, task) = (publisher.tag.key, operation.channel.clone(), message.options.task.clone());
+        let blocks = sender.is_some() || operation.pipeline.is_some() || has_many_keys;
         // A job above this limit does not end its pipeline, so a client that needs the order must not send one.
         let size_max = (operation.pipeline.is_some()
             && matches!(pattern, Some(Pattern::PushPull | Pattern::WorkQueue)))
-        .then(|| self.io.broker.job_size_max(&self.io.cx, &grant, publisher.from));
+        .then(|| self.io.broker.job_size_max(&self.io.cx, &publisher.grant, publisher.from));
         let reply = joined.into_reply(Self::take_reply(operation));
-        let stage = Stage::Publishing { reply, channel, publisher, group, at, size_max };
+        let stage = Stage::Publishing { reply, channel, publisher, task, size_max };
         self.begin_request(key, stage, blocks, REQUEST_TIMEOUT);
         Ok(Started::Done)
     }
@@ -168,13 +127,12 @@ impl Session<'_, '_> {
         reply: &Reply,
         cursor: Option<Cursor>,
         clients: u64,
-        group: Option<&str>,
-        at: Option<u64>,
+        task: Option<&TaskOptions>,
         size_max: Option<u64>,
     ) {
         match reply {
-            Reply::Frame(Some(id)) => self.send(&Event::Receipt { id, cursor, clients, group, at, size_max }),
-            Reply::Batch(operations) => self.send_receipts(operations, cursor, clients, group.is_some(), size_max),
+            Reply::Frame(Some(id)) => self.send(&Event::receipt(id, cursor, clients, task, size_max)),
+            Reply::Batch(operations) => self.send_receipts(operations, cursor, clients, size_max),
             _ => {}
         }
     }

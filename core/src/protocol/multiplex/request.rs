@@ -11,8 +11,7 @@ use crate::api::problem::Problem;
 use crate::auth::grant::Intent;
 use crate::broker::bus::interface::{Batch, Tag};
 use crate::broker::clients::publishes::Publisher;
-use crate::codec::meta::MessageMeta;
-use crate::protocol::request::message_meta;
+use crate::protocol::checked_publish::published_meta;
 use crate::users::Access;
 
 impl Session<'_, '_> {
@@ -27,17 +26,16 @@ impl Session<'_, '_> {
             Access::Granted(grant) => grant,
             Access::Create(name) => return Ok(Started::Absent(name)),
         };
-        let meta = message_meta(MessageMeta::default(), grant.identity(), || false)?;
         let key = self.io.broker.next_requester(&mut self.io.cx, &grant).ok_or_else(Problem::no_channel)?;
         let publisher =
             Publisher { tag: Tag { adapter: ID, key }, grant, conn: self.client.conn(), from: self.client.info.from };
-        self.io.broker.send_request(&mut self.io.cx, &publisher, meta.borrowed(), &request.payload);
+        let meta = published_meta(&request.options.meta, publisher.grant.identity());
+        self.io.broker.send_request(&mut self.io.cx, &publisher, meta, &request.payload);
         let stage = Stage::Publishing {
             reply: Self::take_reply(operation),
             channel: operation.channel.clone(),
             publisher,
-            group: None,
-            at: None,
+            task: None,
             size_max: None,
         };
         self.begin_request(key, stage, false, REQUEST_TIMEOUT);

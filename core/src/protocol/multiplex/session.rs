@@ -6,6 +6,7 @@
 mod format;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::StatusCode;
@@ -36,6 +37,7 @@ use crate::broker::router::Sender;
 use crate::codec::frame::CloseCode;
 use crate::context::Cx;
 use crate::model::name::ChannelRef;
+use crate::model::task_options::TaskOptions;
 use crate::protocol::io::{AdapterTimer, Io};
 use crate::transport::ClientInfo;
 use crate::users::Principal;
@@ -170,10 +172,8 @@ pub(super) enum Stage {
         reply: Reply,
         channel: ChannelRef,
         publisher: Publisher,
-        /// The group of a task, which its receipt repeats. For a batch it is that of any task, and each receipt has its own.
-        group: Option<std::sync::Arc<str>>,
-        /// The `at` of a single task, which its receipt repeats too.
-        at: Option<u64>,
+        /// The options of a single task, some of which its receipt repeats.
+        task: Option<Arc<TaskOptions>>,
         /// The limit that the receipt of a job in a pipeline reports.
         size_max: Option<u64>,
     },
