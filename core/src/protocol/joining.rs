@@ -2,6 +2,10 @@
 //!
 //! The adapter checks the first one as usual. A later one joins only if it would pass the same checks, and the quotas, on its own.
 //! Otherwise the batch ends before it. It is then the first of the next batch, and gets its own error.
+//!
+//! A store accepts or refuses a batch as a whole. If the cause may concern only some of its publishes, such as a known idempotency key or a
+//! nearly full queue, the batch is *split*: the adapter starts each publish again on its own, in order. Each then gets the result that it
+//! would have had without the batch, and a group or a pipeline stops at its first temporary failure.
 
 use super::checked_publish::{Publish, Target, new_message};
 use super::io::Io;
@@ -11,6 +15,8 @@ use crate::api::json_message::JsonMessage;
 use crate::auth::grant::Grant;
 use crate::base::cursor::Cursor;
 use crate::broker::access::quotas::Headroom;
+use crate::broker::bus::interface::Notification;
+use crate::broker::clients::publishes::Publisher;
 
 /// The most payload of messages that are joined into one batch.
 const JOINED_BYTES_MAX: usize = 64 << 10;
@@ -66,6 +72,20 @@ impl<'m> Joiner<'m> {
         // Delivery checks only a batch's first frame for metadata to remove, so either all messages have metadata or none.
         is_queue(io.broker, self.grant.channel()) || has_meta(next) == has_meta(self.first)
     }
+}
+
+/// Takes the broker's result for a batch of this many publishes, and returns whether the batch is split. If so, they no longer count
+/// towards their publisher's rate. The quotas check those that are sent again, so the adapter can drop the others for any reason.
+pub(super) fn split_if_refused(io: &mut Io, publisher: &Publisher, publishes: usize, result: &Notification) -> bool {
+    let is_split = match result {
+        Notification::BatchRefused => true,
+        Notification::Refused(error) => error.may_spare_some_tasks() && is_queue(io.broker, publisher.grant.channel()),
+        _ => false,
+    };
+    if is_split {
+        io.broker.refund_messages(&mut io.cx, publisher, publishes);
+    }
+    is_split
 }
 
 /// The cursor of each message of a stored batch, given that of its last one.

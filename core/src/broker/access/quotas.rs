@@ -130,12 +130,13 @@ pub(in crate::broker) fn check_name(
     Ok(())
 }
 
-/// Takes back one message that [`check`] has counted.
-pub(in crate::broker) fn refund(bus: &mut Bus, grant: &Grant, from: IpAddr) {
+/// Takes back messages that [`check`] has counted.
+pub(in crate::broker) fn refund(bus: &mut Bus, grant: &Grant, from: IpAddr, messages: usize) {
     let Some(name) = bus.catalogue.name_of(grant.channel()) else { return };
     let (_, metered) = limits((&bus.common.quotas, bus.config), name, grant.standing(), |_| grant.account(from));
     if let Some((meter, rate)) = metered {
-        bus.common.quotas.refund(&meter, rate);
+        let (messages, shards) = (u32::try_from(messages).unwrap_or(u32::MAX), bus.shards());
+        bus.common.quotas.refund(&meter, (messages, rate), shards);
     }
 }
 

@@ -222,9 +222,9 @@ impl Broker {
         })
     }
 
-    /// Returns a message of a refused batch to its publisher's rate, because it is not repeated.
-    pub(crate) fn refund_message(&mut self, cx: &mut Cx, grant: &Grant, from: IpAddr) {
-        quotas::refund(&mut self.shared.bus(cx), grant, from);
+    /// Returns the messages of a batch that the store has refused to their publisher's rate.
+    pub(crate) fn refund_messages(&mut self, cx: &mut Cx, publisher: &Publisher, messages: usize) {
+        quotas::refund(&mut self.shared.bus(cx), &publisher.grant, publisher.from, messages);
     }
 
     /// The size up to which no job or task of a publisher is too large for a channel.

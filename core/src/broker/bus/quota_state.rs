@@ -162,10 +162,13 @@ impl Quotas {
         Some(is_due.then(|| RateUse { namespace, account, cost: unreported / u32::from(shards) }))
     }
 
-    /// Takes back one message that [`Quotas::take`] has counted. The siblings keep what has been reported to them.
-    pub(in crate::broker) fn refund(&mut self, meter: &(Arc<str>, Account), rate: u64) {
+    /// Takes back messages that [`Quotas::take`] has counted. The siblings keep what has been reported to them.
+    pub(in crate::broker) fn refund(&mut self, meter: &(Arc<str>, Account), (messages, rate): (u32, u64), shards: u16) {
+        let cost = interval(rate).saturating_mul(messages);
+        // The sweep removes a meter once it is full again.
         if let Some(meter) = self.meters.get_mut(meter) {
-            meter.full_at = meter.full_at - interval(rate);
+            meter.full_at = meter.full_at - cost;
+            meter.unreported_until = meter.unreported_until - cost.saturating_mul(shards.into());
         }
     }
 

@@ -68,12 +68,7 @@ impl Publisher {
 
     /// Applies the checks that precede the routing of any batch. Returns false after it has reported a refusal.
     #[inline]
-    fn admit<'m>(
-        &self,
-        bus: &mut Bus,
-        options: &BatchOptions,
-        messages: impl Iterator<Item = NewMessage<'m>> + Clone,
-    ) -> bool {
+    fn admit<'m>(&self, bus: &mut Bus, messages: impl Iterator<Item = NewMessage<'m>> + Clone) -> bool {
         let channel = self.grant.channel();
         // A receipt from memory would break the promise of a durable namespace.
         if bus.is_conversion_due(channel) {
@@ -82,9 +77,6 @@ impl Publisher {
         }
         if bus.router.exports.is_some() && exports::refuse_oversized(bus, self.tag, channel, messages.clone()) {
             return false;
-        }
-        if options.is_repeated {
-            return true;
         }
         let result = self.check_quotas(bus, messages.map(|message| message.payload.len()));
         result.map_err(|error| refuse(bus, self.tag, error)).is_ok()
@@ -294,7 +286,7 @@ impl Publishes {
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) -> Option<Sent> {
         let (sender, first_hop) = open(bus, publisher)?;
-        if !publisher.admit(bus, &options, messages.clone()) {
+        if !publisher.admit(bus, messages.clone()) {
             return None;
         }
         let grant = &publisher.grant;
@@ -330,7 +322,7 @@ impl Publishes {
         messages: impl Iterator<Item = NewMessage<'m>> + Clone,
     ) {
         let Some((sender, first_hop)) = open(bus, publisher) else { return };
-        if !publisher.admit(bus, &options, messages.clone()) {
+        if !publisher.admit(bus, messages.clone()) {
             return;
         }
         // `closable` may have been turned off since the request was checked.
@@ -359,7 +351,7 @@ impl Publishes {
     ) -> Option<Sent> {
         let first_hop = bus.router.table.at(sender.slot)?.first_hop;
         debug_assert_eq!(sender.channel, publisher.grant.channel());
-        if !publisher.admit(bus, &options, messages.clone()) {
+        if !publisher.admit(bus, messages.clone()) {
             return None;
         }
         self.send_once(bus, publisher.tag, *sender, first_hop, options, messages)

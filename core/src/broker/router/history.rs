@@ -38,7 +38,7 @@ pub(crate) struct BatchOptions<'a> {
     pub(crate) tasks: &'a [Option<Arc<task_options::TaskOptions>>],
     /// Whether the receipt may be written before the deliveries. The caller must publish nothing else until it has the receipt.
     pub(crate) is_receipt_first: bool,
-    /// Whether the metrics and quotas have counted the messages already, in a batch that the store has refused.
+    /// Whether the metrics have counted the messages already, in a batch that the store has refused.
     pub(crate) is_repeated: bool,
     /// The size of the messages' frames, or 0 if it is not known.
     pub(crate) frames_len: usize,

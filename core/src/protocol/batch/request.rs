@@ -209,13 +209,6 @@ impl Batch {
                 return Some((0, None));
             }
             failure = order.failure(index, entry.message.options.group());
-            // The quotas have counted it in a refused append, and it is not repeated after all.
-            if failure.is_some()
-                && order.is_repeated(index)
-                && let Ok(Access::Granted(grant)) = self.client.authorize(io, entry, target)
-            {
-                io.broker.refund_message(&mut io.cx, &grant, self.client.from);
-            }
         }
         let result = match failure.map_or(target, Err).and_then(|target| self.start(io, index, target, gathered)) {
             Ok(Started::Sent(publisher, append)) => {
@@ -279,7 +272,8 @@ impl Batch {
         if !io.broker.is_serving(io.cx.now) {
             return Err(not_serving(io.broker));
         }
-        let access = self.client.authorize(io, entry, &target)?;
+        let own = entry.token.map(|token| principal.clone().with_channel_token(token));
+        let access = io.broker.authorize_as(own.as_ref().unwrap_or(principal), &target, Intent::Publish)?;
         // The channel can appear before its creation is confirmed. Earlier pairs must not be overtaken.
         if let ChannelRef::Name(name) = target
             && self.absent.get(&name).is_some()
@@ -337,9 +331,10 @@ impl Batch {
                     self.settle(io, pair, Ok(Receipt { cursor, clients, at, group }));
                 }
             }
-            // A duplicate idempotency key or a lack of room refuses the whole append.
-            Notification::BatchRefused if !append.followers.is_empty() => self.split(io, append),
-            Notification::Refused(error) if error.may_spare_some_tasks() && !append.followers.is_empty() => {
+            _ if !append.followers.is_empty()
+                && let Some(State::Sent(publisher)) = self.states.get(append.first)
+                && joining::split_if_refused(io, publisher, append.len(), &result) =>
+            {
                 self.split(io, append);
             }
             Notification::Refused(refusal) => {
@@ -443,15 +438,6 @@ impl Batch {
             State::Done(result) => Some((&*pair.channel, result)),
             State::Unsent | State::Sent(_) | State::Joined => None,
         })
-    }
-}
-
-impl Client {
-    /// Checks an entry's own channel token, or else the credentials of the request.
-    #[inline]
-    fn authorize(&self, io: &Io, entry: &BatchEntry, target: &ChannelRef) -> Result<Access, Denied> {
-        let own = entry.token.map(|token| self.principal.clone().with_channel_token(token));
-        io.broker.authorize_as(own.as_ref().unwrap_or(&self.principal), target, Intent::Publish)
     }
 }
 

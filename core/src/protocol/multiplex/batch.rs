@@ -2,9 +2,6 @@
 //!
 //! A publish is *held* in its channel's queue (its *lane*) until the socket read has been processed, or another operation follows. The
 //! first publish is then checked as usual, and the later ones that a [`Joiner`] accepts join its batch. Each gets its own response.
-//!
-//! The store refuses a whole batch if it already has one of its idempotency keys, or if one task does not fit into its queue. The publishes
-//! are then repeated one by one.
 
 use bytes::BytesMut;
 

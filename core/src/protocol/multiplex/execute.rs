@@ -24,7 +24,8 @@ use crate::broker::bus::interface::{Key, Notification, Rejection};
 use crate::broker::channels::open::Opener;
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::protocol::io::Io;
-use crate::protocol::request::{is_queue, not_serving, shutting_down};
+use crate::protocol::joining;
+use crate::protocol::request::{not_serving, shutting_down};
 use crate::protocol::tasks::Task;
 use crate::users::Access;
 
@@ -234,11 +235,8 @@ impl Session<'_, '_> {
             (Stage::Publishing { reply, task, size_max, .. }, Notification::Published { cursor, clients }) => {
                 self.send_receipt(&reply, cursor, clients, task.as_deref(), size_max);
             }
-            (Stage::Publishing { reply: Reply::Batch(operations), .. }, Notification::BatchRefused) => {
-                self.publish_singly(operations)
-            }
-            (Stage::Publishing { reply: Reply::Batch(operations), publisher, .. }, Notification::Refused(error))
-                if error.may_spare_some_tasks() && is_queue(self.io.broker, publisher.grant.channel()) =>
+            (Stage::Publishing { reply: Reply::Batch(operations), publisher, .. }, result)
+                if joining::split_if_refused(self.io, &publisher, operations.len(), &result) =>
             {
                 self.publish_singly(operations)
             }

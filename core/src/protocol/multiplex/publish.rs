@@ -27,11 +27,14 @@ use crate::users::Access;
 impl Session<'_, '_> {
     pub(super) fn publish(&mut self, operation: &mut ChannelOperation) -> Result<Started, Problem> {
         if let Some(pipeline) = operation.pipeline {
-            self.client.pipelines.check(pipeline).inspect_err(|_| self.refund(operation))?;
+            self.client.pipelines.check(pipeline)?;
         }
         Self::check_token(operation)?;
         self.check(&operation.channel, &Method::POST, "/messages")?;
-        let ChannelAction::Publish(message) = &operation.action else { return Ok(Started::Done) };
+        let ChannelAction::Publish(message) = &operation.action else {
+            debug_assert!(false, "{operation:?} is not a publish");
+            return Ok(Started::Done);
+        };
         let access = self.authorize_publish(operation)?;
         let pattern = self.pattern(&access);
         let is_pub_sub = pattern == Some(Pattern::PubSub);
@@ -69,7 +72,7 @@ impl Session<'_, '_> {
         let needs_sender = !is_pub_sub || subscription.is_some_and(|subscription| !subscription.echo);
         let sender = if needs_sender { sender } else { None };
         let publisher = Publisher { tag: self.new_tag(), grant, conn: self.client.conn(), from: self.client.info.from };
-        publish.is_repeated = self.is_repeated(operation);
+        publish.is_repeated = self.client.queue.as_ref().is_some_and(|queue| queue.is_repeating(&operation.channel));
         let joined = self.join_waiting(operation, &publisher.grant);
         let via = sender.as_ref().map_or(Via::Request { is_receipt_first: false }, Via::Subscription);
         let has_many_keys = publish.send(self.io, &publisher, via, joined.later());
@@ -84,21 +87,6 @@ impl Session<'_, '_> {
         let stage = Stage::Publishing { reply, channel, publisher, task, size_max };
         self.begin_request(key, stage, blocks, REQUEST_TIMEOUT);
         Ok(Started::Done)
-    }
-
-    /// Whether a publish was part of a batch that the store has refused. The quotas have then counted it.
-    fn is_repeated(&self, operation: &ChannelOperation) -> bool {
-        self.client.queue.as_ref().is_some_and(|queue| queue.is_repeating(&operation.channel))
-    }
-
-    /// A publish whose pipeline has ended must not use up its publisher's rate.
-    #[cold]
-    fn refund(&mut self, operation: &ChannelOperation) {
-        if self.is_repeated(operation)
-            && let Ok(Access::Granted(grant)) = self.authorize_publish(operation)
-        {
-            self.io.broker.refund_message(&mut self.io.cx, &grant, self.client.info.from);
-        }
     }
 
     /// The channel token of a subscription also counts for the messages on its channel. Their user is that of the connection's
