@@ -8,6 +8,7 @@ use serde_json::Value;
 use smol::Timer;
 use wrs_core::config::Config;
 use wrs_core::unstable::pattern::{Pattern, To};
+use wrs_core::unstable::time::parse_due;
 
 use crate::arguments::Arguments;
 use crate::audience;
@@ -72,6 +73,8 @@ pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(),
         // An unset variable in a script must not make the task run at once.
         return Err(Failure::usage("--at needs a time such as 2027-01-31T12:00:00Z, and excludes --delay"));
     }
+    // In the query, the server would take a number after the time for an offset that has lost its plus sign.
+    task.at.as_deref().map(parse_due).transpose().map_err(|needed| arguments.wrong("--at", needed))?;
     if task.replaces && task.group.is_none() {
         return Err(Failure::usage("--replace requires --group, as in --group document-7 --replace"));
     }

@@ -237,7 +237,7 @@ describe('jobs', { timeout: 2 * PATIENCE_MS }, () => {
       const withOffset = new Date(second.getTime() + 7200_000).toISOString().replace('Z', '+02:00');
       await publish('b', { at: withOffset, group: '7', replace: true });
       assert.deepEqual(await dues(), [second.getTime()]);
-      await publish('past', { at: new Date(0), group: 'other' });
+      await publish('past', { at: new Date('2020-01-01'), group: 'other' });
       await publish('now', { at: null });
       assert.deepEqual([await relay.cancelGroup(name, 7), await dues(), (await get()).ready], [1, [], 2]);
     },
@@ -370,7 +370,7 @@ describe('jobs', { timeout: 2 * PATIENCE_MS }, () => {
   });
 
   test('a pause of no length is a plain release, and one without a time is a failure', async (t) => {
-    for (const options of [{ delay: '0' }, { at: new Date(0) }]) {
+    for (const options of [{ delay: '0' }, { at: new Date('2020-01-01') }]) {
       const { state, attempts, paused } = await throwing(t, [new Release({ ...options, pause: true })]);
       assert.deepEqual([state, attempts, paused], ['ready', 0, false]);
     }

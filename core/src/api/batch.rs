@@ -7,13 +7,14 @@ use http::StatusCode;
 use serde_json::value::RawValue;
 use smallvec::SmallVec;
 
-use super::json_message::{Defaults, JsonMessage, MessageFields, str_field};
+use super::json_message::{Defaults, JsonMessage, str_field};
 use super::message_key::{KeyName, KeyParameters, digest, header_digest};
 use super::meta::{check_user, requested_meta, user_field};
+use super::options::task::read_wait;
+use super::options::{Given, Judge, Table, body_text, opt, tables};
 use super::problem::{Problem, malformed};
 use super::response::{put_json_text, put_message};
-use super::wait;
-use super::warnings::{Hint, Schema, Warnings};
+use super::warnings::Warnings;
 use crate::auth::admission::TokenHash;
 use crate::base::cursor::Cursor;
 use crate::base::error_code::ErrorCode;
@@ -35,41 +36,6 @@ const CHANNEL_BYTES_MAX: usize = 1_024;
 /// The usual size of a response without its results, and of each result.
 const RESPONSE_BYTES: usize = 128;
 const RESULT_BYTES: usize = 96;
-
-const ENTRY_FIELDS: [&str; 14] = [
-    "channels",
-    "data",
-    "type",
-    "name",
-    "key",
-    "resent",
-    "token",
-    "user",
-    "delay",
-    "at",
-    "group",
-    "replace",
-    "traceparent",
-    "tracestate",
-];
-/// The values of [`ENTRY_FIELDS`].
-type EntryFields<'b> = [Option<&'b RawValue>; ENTRY_FIELDS.len()];
-const ENTRY: Schema = Schema {
-    hints: &[("event", Hint::Use("name")), ("id idempotencyKey", Hint::Use("key")), ("sender from", Hint::Use("user"))],
-    is_from_response: |name, _| name == "channel",
-    ..Schema::of(&ENTRY_FIELDS)
-};
-const QUERY: Schema = Schema {
-    hints: &[(
-        "channel channels data type name key user group replace",
-        Hint::Sentence("Set it as a field of each message."),
-    )],
-    ..Schema::of(&["delay", "at", "keys", "resent"])
-};
-const HEADERS: Schema = Schema {
-    hints: &[("delay at group replace key", Hint::Sentence("Set it as a field of each message."))],
-    ..Schema::of(&["Name", "User"])
-};
 
 /// A message of a batch.
 #[derive(Debug)]
@@ -130,16 +96,14 @@ pub(crate) fn read_batch(
     warnings: &mut Warnings,
 ) -> Result<BatchRequest, Problem> {
     let (meta, key) = (requested_meta(&head.headers)?, header_digest(&head.headers)?);
-    let wait = wait::in_query(head.target.query())?.unwrap_or_default();
+    let wait = read_wait(&tables::BATCH.read_query(head.target.query()))?.unwrap_or_default();
     let KeyParameters { is_strict, resent_ms } = KeyParameters::read(head.target.query())?;
-    warnings.check_query(head.target.query(), &QUERY)?;
-    HEADERS.check_headers(&head.headers)?;
-    let body = text::decode(body).map_err(|why| malformed(BodyFault::NotText(why).to_string()))?;
+    let body = body_text(body)?;
     let body = text::trim(&body);
     let mut request =
         BatchRequest { entries: SmallVec::new(), pairs: SmallVec::new(), data_bytes: 0, wants_strict_keys: is_strict };
     let mut bytes = 0_usize;
-    let mut add = |fields: &EntryFields| {
+    let mut add = |fields: &Given| {
         let index = request.entries.len();
         // A key is ASCII, so the first byte keeps this input apart from every key of a single message.
         let key = key.map(|key| KeyName::Own(digest(&[&[0xFD], &key.to_le_bytes(), &(index as u64).to_le_bytes()])));
@@ -153,7 +117,12 @@ pub(crate) fn read_batch(
         request.pairs.extend(channels.into_iter().map(|channel| BatchPair { channel, entry: index }));
         if request.pairs.len() > PAIRS_MAX { Err(too_many_pairs()) } else { Ok(()) }
     };
-    match members::listed_objects(body, "messages", ENTRY_FIELDS, PAIRS_MAX) {
+    match members::listed_objects(
+        body,
+        (opt::MESSAGES.name, PAIRS_MAX),
+        || Given::new(&tables::BATCH_ENTRY),
+        Given::add_known,
+    ) {
         Some(entries) => entries.iter().try_for_each(add)?,
         // Reading one level at a time finds what is wrong or unknown, and where.
         None => {
@@ -178,24 +147,28 @@ fn locate(index: usize, problem: Problem) -> Problem {
     Problem { detail: format!("messages[{index}]: {}", problem.detail).into(), ..problem }
 }
 
-fn listed_entries<'b>(body: &'b str, warnings: &mut Warnings) -> Result<SmallVec<&'b RawValue, 1>, Problem> {
-    let ([messages], has_unknown) =
-        members::raw_and_unknown(body, ["messages"]).map_err(|fault| malformed(fault.to_string()))?;
-    if has_unknown {
-        warnings.check_object("", body, &Schema::of(&["messages", "auth"]))?;
-    }
-    message_list(messages)
+/// Reads an object, and judges its unknown fields.
+fn read_judged<'b>(
+    (table, parent): (&'static Table, &'static str),
+    object: &'b str,
+    warnings: &mut Warnings,
+    explain: fn(BodyFault) -> Problem,
+) -> Result<Given<'b>, Problem> {
+    let (mut given, mut judge) = (Given::new(table), Judge::new(table, parent));
+    given.add_message(object, &mut |name, written| judge.note(name, written)).map_err(explain)?;
+    warnings.merge(judge.finish()?);
+    Ok(given)
 }
 
-fn entry_fields<'b>(entry: &'b RawValue, warnings: &mut Warnings) -> Result<EntryFields<'b>, Problem> {
-    let (fields, has_unknown) = members::raw_and_unknown(entry.get(), ENTRY_FIELDS).map_err(|fault| match fault {
+fn listed_entries<'b>(body: &'b str, warnings: &mut Warnings) -> Result<SmallVec<&'b RawValue, 1>, Problem> {
+    message_list(read_judged((&tables::BATCH_BODY, ""), body, warnings, Problem::from)?.json(&opt::MESSAGES))
+}
+
+fn entry_fields<'b>(entry: &'b RawValue, warnings: &mut Warnings) -> Result<Given<'b>, Problem> {
+    read_judged((&tables::BATCH_ENTRY, "messages[]"), entry.get(), warnings, |fault| match fault {
         BodyFault::Malformed(why) => malformed(format!("The message is malformed: {why}.")),
         _ => malformed("The message is not a JSON object."),
-    })?;
-    if has_unknown {
-        warnings.check_object("messages[]", entry.get(), &ENTRY)?;
-    }
-    Ok(fields)
+    })
 }
 
 fn too_large(detail: String) -> Problem {
@@ -248,25 +221,16 @@ fn channel_names(value: Option<&RawValue>) -> Result<ChannelNames, Problem> {
     }
 }
 
-fn read_entry(
-    fields: &EntryFields,
-    defaults: Defaults,
-    config: &Config,
-) -> Result<(ChannelNames, BatchEntry), Problem> {
-    let [channels, data, optional @ .., traceparent, tracestate] = *fields;
-    let [kind, name, key, resent, token, user, delay, at, group, replace] =
-        optional.map(|value| value.filter(|value| value.get() != "null"));
-    let channels = channel_names(channels)?;
-    let trace = traceparent.and_then(|parent| {
-        let state = str_field("tracestate", tracestate).ok().flatten().unwrap_or_default();
-        TraceContext::parse(&str_field("traceparent", Some(parent)).ok()??, &state)
+fn read_entry(given: &Given, defaults: Defaults, config: &Config) -> Result<(ChannelNames, BatchEntry), Problem> {
+    let channels = channel_names(given.json(&opt::CHANNEL_LIST))?;
+    let trace = str_field(given, &opt::TRACEPARENT).ok().flatten().and_then(|parent| {
+        TraceContext::parse(&parent, &str_field(given, &opt::TRACESTATE).ok().flatten().unwrap_or_default())
     });
-    let fields = MessageFields { data, kind, name, key, resent, delay, at, group, replace };
-    let mut message = JsonMessage::parse(fields, Defaults { trace, ..defaults }, config)?;
-    let user = user.map(user_field).transpose()?.flatten();
+    let mut message = JsonMessage::parse(given, Defaults { trace, ..defaults }, config)?;
+    let user = given.json(&opt::USER).map(user_field).transpose()?.flatten();
     user.as_deref().map_or(Ok(()), check_user)?;
     message.options.meta.user = user.map(Into::into);
-    let token = str_field("token", token)?.as_deref().map(TokenHash::of);
+    let token = str_field(given, &opt::TOKEN)?.as_deref().map(TokenHash::of);
     Ok((channels, BatchEntry { message, token }))
 }
 

@@ -1,23 +1,16 @@
 //! Parses the settings of a new channel from a JSON body, a form or a query.
 //!
-//! Unknown fields are left to `request_warnings`, and a field that is `null` or empty counts as missing. An error names the field, its value
+//! Unknown fields are left to `options`, and a field that is `null` or empty counts as missing. An error names the field, its value
 //! and the allowed values.
 
 use super::feed::needs_name;
+use super::options::{Given, body_text, opt, tables};
 use super::problem::Problem;
-use crate::base::text::{self, shorten};
+use crate::base::text::shorten;
 use crate::codec::http::{FieldName, Fields, Query};
-use crate::codec::members;
+use crate::codec::members::BodyFault;
 use crate::model::channel::Channel;
-use crate::model::settings::{self, Context, PartialSettings, Scope};
-
-/// The known fields of a body. `auth` is read with the credentials, and is listed here only to reject a duplicate.
-pub(super) const POST_FIELDS: [&str; Scope::Unnamed.count() + 2] = Scope::Unnamed.fields(&["feed", "auth"]);
-/// `auth` is not listed, because a query may have several tokens of which one is valid.
-pub(super) const QUERY_FIELDS: [&str; Scope::Unnamed.count() + 1] = Scope::Unnamed.fields(&["feed"]);
-pub(super) const PUT_FIELDS: [&str; Scope::Named.count() + 2] = Scope::Named.fields(&["feed", "auth"]);
-pub(super) const PATCH_FIELDS: [&str; Scope::Named.count() + 4] =
-    Scope::Named.fields(&["feed", "inherit", "recreate", "auth"]);
+use crate::model::settings::{self, Context, PartialSettings};
 
 /// The maximum timeout in milliseconds, and the maximum client limit. It is the largest integer that JSON carries exactly.
 pub(crate) const MILLIS_OR_CLIENTS_MAX: u64 = settings::NUMBER_MAX;
@@ -27,26 +20,26 @@ pub(crate) fn is_form(headers: &impl Fields) -> Result<bool, Problem> {
     Ok(headers.all(FieldName::ContentType).any(|value| media_type(value).eq_ignore_ascii_case(FORM)))
 }
 
-/// Parses the settings of a channel without a name, from the `texts` of the fields `names`.
-fn unnamed_settings(
-    names: &[&'static str],
-    texts: &[Option<String>],
-    send_buffer_max: usize,
-) -> Result<Channel, Problem> {
-    let parsed = PartialSettings::parse_new(names, texts, Context::new(send_buffer_max, None), None);
+/// Parses the settings of a channel without a name.
+fn unnamed_settings(given: &Given, send_buffer_max: usize) -> Result<Channel, Problem> {
+    if given.get(&tables::FEED).text()?.is_some() {
+        return Err(needs_name());
+    }
+    let (names, texts) = given.texts();
+    let parsed = PartialSettings::parse_new(&names, &texts, Context::new(send_buffer_max, None), None);
     parsed.map(|(_, channel)| channel).map_err(Problem::bad_request)
 }
 
 /// Reads the body of `POST /channels`.
 pub(crate) fn post_settings(headers: &impl Fields, body: &[u8], send_buffer_max: usize) -> Result<Channel, Problem> {
-    let [texts @ .., feed, _auth] = members::read(body, is_form(headers)?, POST_FIELDS)?;
-    if feed.is_some() { Err(needs_name()) } else { unnamed_settings(&POST_FIELDS, &texts, send_buffer_max) }
+    let (is_form, body) = (is_form(headers)?, body_text(body)?);
+    unnamed_settings(&tables::NEW_CHANNEL.read_body(&body, is_form)?, send_buffer_max)
 }
 
 /// Reads the parameters of `GET /channels/create`.
 pub(crate) fn query_settings(query: Query<'_>, send_buffer_max: usize) -> Result<Channel, Problem> {
-    let [texts @ .., feed] = members::of_fields(query, QUERY_FIELDS)?;
-    if feed.is_some() { Err(needs_name()) } else { unnamed_settings(&QUERY_FIELDS, &texts, send_buffer_max) }
+    let given = tables::NEW_CHANNEL_BY_GET.read_query(query);
+    given.repeated.map_or_else(|| unnamed_settings(&given, send_buffer_max), |name| Err(BodyFault::Twice(name).into()))
 }
 
 /// Reads the body of `PUT /channels/{name}`. Returns the given settings, their channel in `namespace`, and the text of the field `feed`.
@@ -56,12 +49,14 @@ pub(crate) fn put_settings(
     context: Context<'_>,
     namespace: Option<&PartialSettings>,
 ) -> Result<(PartialSettings, Channel, Option<String>), Problem> {
-    let [texts @ .., feed, _auth] = members::read(body, is_form(headers)?, PUT_FIELDS)?;
+    let (is_form, body) = (is_form(headers)?, body_text(body)?);
+    let given = tables::NAMED_CHANNEL.read_body(&body, is_form)?;
+    let ((names, texts), feed) = (given.texts(), given.get(&tables::FEED).string()?);
     if feed.is_some() {
         // A feed stores its events, so its timeout needs a unit.
-        PartialSettings::parse(&PUT_FIELDS, &texts, context).map_err(Problem::bad_request)?;
+        PartialSettings::parse(&names, &texts, context).map_err(Problem::bad_request)?;
     }
-    let parsed = PartialSettings::parse_new(&PUT_FIELDS, &texts, context, namespace);
+    let parsed = PartialSettings::parse_new(&names, &texts, context, namespace);
     parsed.map(|(given, channel)| (given, channel, feed)).map_err(Problem::bad_request)
 }
 
@@ -77,16 +72,14 @@ pub(crate) struct Patch {
 }
 
 pub(crate) fn patch_settings(headers: &impl Fields, body: &[u8], context: Context<'_>) -> Result<Patch, Problem> {
-    let [texts @ .., feed, inherit, recreate, _auth] = members::read(body, is_form(headers)?, PATCH_FIELDS)?;
-    let switch = |field: &str, given: Option<String>| {
-        let is_on = given.map_or(Some(false), |given| text::switch(text::value(&given)));
-        is_on.ok_or_else(|| Problem::bad_request(format!("The field \"{field}\" must be true or false.")))
-    };
-    let (inherits, recreates) = (switch("inherit", inherit)?, switch("recreate", recreate)?);
+    let (is_form, body) = (is_form(headers)?, body_text(body)?);
+    let given = tables::CHANNEL_UPDATE.read_body(&body, is_form)?;
+    let ((names, texts), feed) = (given.texts(), given.get(&tables::FEED).string()?);
+    let (inherits, recreates) = (given.get(&opt::INHERIT).is_on()?, given.get(&opt::RECREATE).is_on()?);
     if recreates && !inherits {
         return Err(Problem::bad_request("The field \"recreate\" needs \"inherit\":true."));
     }
-    let given = PartialSettings::parse(&PATCH_FIELDS, &texts, context).map_err(Problem::bad_request)?;
+    let given = PartialSettings::parse(&names, &texts, context).map_err(Problem::bad_request)?;
     Ok(Patch { given, feed, inherits, recreates })
 }
 

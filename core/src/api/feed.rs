@@ -8,6 +8,7 @@ use http::StatusCode;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
+use super::options::opt;
 use super::problem::Problem;
 use super::{RETRY_AFTER, Response};
 use crate::base::error_code::ErrorCode;
@@ -85,7 +86,7 @@ pub(crate) fn after(query: Query<'_>) -> Result<Option<Row>, Problem> {
         Some(Row { source: ChannelName::parse(source).ok()?, user: (!user.is_empty()).then(|| user.into()) })
     };
     let invalid = || Problem::bad_request("The parameter \"after\" must be the \"next\" of the previous page.");
-    query.first("after").filter(|text| !text.is_empty()).map(|text| decode(&text).ok_or_else(invalid)).transpose()
+    opt::AFTER.in_query(query).text()?.map(|text| decode(&text).ok_or_else(invalid)).transpose()
 }
 
 #[derive(Serialize)]

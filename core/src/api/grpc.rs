@@ -8,7 +8,7 @@ use http::{HeaderMap, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
-use super::post::WAIT_MAX;
+use super::options::opt::WAIT_MAX;
 use super::problem::{Problem, malformed};
 use super::{ErrorBody, Response};
 use crate::base::error_code::ErrorCode;

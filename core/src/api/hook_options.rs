@@ -4,6 +4,7 @@
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
+use super::options::{Given, opt};
 use super::problem::Problem;
 use crate::base::duration;
 use crate::base::text::{self, is_same_name, shorten};
@@ -28,10 +29,6 @@ fn invalid(field: &str, why: &str) -> Problem {
 
 fn is_false(text: &str) -> bool {
     text::switch(text::value(text)) == Some(false)
-}
-
-fn read_verify(text: &str) -> Result<bool, Problem> {
-    text::switch(text::value(text)).ok_or_else(|| invalid("verify", "must be true or false"))
 }
 
 fn read_headers(text: &str) -> Result<Headers, Problem> {
@@ -68,17 +65,14 @@ fn read_format(text: &str) -> Result<BodyFormat, Problem> {
 }
 
 impl WantedOptions {
-    /// Parses the raw values of the fields.
-    pub(super) fn read(
-        [verify, headers, basic_auth, format, concurrency, timeout]: [Option<String>; 6],
-    ) -> Result<Self, Problem> {
+    pub(super) fn read(given: &Given) -> Result<Self, Problem> {
         Ok(WantedOptions {
-            skips_challenge: verify.as_deref().map(read_verify).transpose()? == Some(false),
-            headers: headers.as_deref().map(read_headers).transpose()?,
-            basic_auth: basic_auth.as_deref().map(read_basic_auth).transpose()?,
-            format: format.as_deref().map(read_format).transpose()?,
-            concurrency,
-            timeout,
+            skips_challenge: given.get(&opt::VERIFY).switch()? == Some(false),
+            headers: given.get(&opt::HEADERS).text()?.as_deref().map(read_headers).transpose()?,
+            basic_auth: given.get(&opt::BASIC_AUTH).text()?.as_deref().map(read_basic_auth).transpose()?,
+            format: given.get(&opt::FORMAT).text()?.as_deref().map(read_format).transpose()?,
+            concurrency: given.get(&opt::CONCURRENCY).string()?,
+            timeout: given.get(&opt::TIMEOUT).string()?,
         })
     }
 

@@ -9,6 +9,7 @@ use serde::Serialize;
 use super::Response;
 use super::create::check_content_type;
 use super::hook_options::WantedOptions;
+use super::options::{body_text, opt, tables};
 use super::problem::Problem;
 use super::response::{put_json_text, put_message};
 use crate::base::cursor::{Cursor, Since};
@@ -16,14 +17,7 @@ use crate::base::duration;
 use crate::base::error_code::ErrorCode;
 use crate::base::text::{self, shorten};
 use crate::codec::http::Fields;
-use crate::codec::members;
 use crate::webhook::{BATCH_DELAY_MS_MAX, BATCH_SIZE_MAX, Batch, Hook, HookId, Url, UrlError};
-
-/// The fields of `POST` and `PUT`.
-pub(super) const FIELDS: [&str; 11] =
-    ["url", "since", "batch", "rotate", "auth", "verify", "headers", "basicAuth", "format", "concurrency", "timeout"];
-/// The fields of `batch`.
-pub(super) const BATCH_FIELDS: [&str; 2] = ["size", "delay"];
 
 /// An operation on the webhooks of a channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,22 +59,21 @@ impl WantedHook {
         current: Option<&Hook>,
     ) -> Result<(Self, WantedOptions), Problem> {
         check_content_type(headers)?;
-        // `auth` is read with the credentials.
-        let [url, since, batch, rotate, _, options @ ..] = members::read(body, false, FIELDS)?;
+        let body = body_text(body)?;
+        let given = tables::NEW_WEBHOOK.read_body(&body, false)?;
+        let [url, since, batch] = [&opt::URL, &opt::SINCE, &tables::BATCHING].map(|option| given.get(option).text());
         let wrong = |name: &str, text: &str, right: &str| {
             Problem::bad_request(format!("The field \"{name}\" is {:?}; it must be {right}.", shorten(text)))
         };
-        let url = url.map(|text| read_url(&text));
-        let since = since.map(|text| Since::parse_at(&text, now).map_err(|allowed| wrong("since", &text, &allowed)));
-        let rotates =
-            rotate.map(|text| text::switch(text::value(&text)).ok_or_else(|| wrong("rotate", &text, "true or false")));
+        let url = url?.map(|text| read_url(&text));
+        let since = since?.map(|text| Since::parse_at(&text, now).map_err(|allowed| wrong("since", &text, &allowed)));
         let wanted = WantedHook {
             url: url.transpose()?,
             since: since.transpose()?,
-            batch: batch.map(|text| read_batch(&text, current.and_then(|hook| hook.batch))).transpose()?,
-            rotates: rotates.transpose()?.unwrap_or(false),
+            batch: batch?.map(|text| read_batch(&text, current.and_then(|hook| hook.batch))).transpose()?,
+            rotates: given.get(&opt::ROTATE).is_on()?,
         };
-        Ok((wanted, WantedOptions::read(options)?))
+        Ok((wanted, WantedOptions::read(&given)?))
     }
 }
 
@@ -108,7 +101,8 @@ fn read_batch(text: &str, current: Option<Batch>) -> Result<Option<Batch>, Probl
     if !text.starts_with('{') {
         return Err(wrong());
     }
-    let [size, delay] = members::read(text.as_bytes(), false, BATCH_FIELDS)?;
+    let given = tables::WEBHOOK_BATCH.read_body(text, false)?;
+    let (size, delay) = (given.get(&opt::BATCH_SIZE).text()?, given.get(&opt::BATCH_DELAY).text()?);
     let size = size.map_or(Some(100), |text| text::whole(text::value(&text)));
     let size = size.filter(|size| (1..=BATCH_SIZE_MAX).contains(size)).ok_or_else(wrong)?;
     let delay = delay.as_deref().unwrap_or("0");

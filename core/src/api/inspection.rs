@@ -1,7 +1,7 @@
 //! The routes that search channels, and those that show Pusher's channels to an operator.
 
 use super::operator::{filter_text, row_limit};
-use super::parameters::{choice, switch};
+use super::options::opt;
 use super::problem::Problem;
 use crate::base::name::{ChannelName, SEPARATOR};
 use crate::codec::http::Query;
@@ -22,7 +22,7 @@ pub(crate) struct SearchText(String);
 impl SearchText {
     /// A space is read as `+`, as in channel names.
     pub(crate) fn read(query: Query<'_>) -> Result<Self, Problem> {
-        Ok(SearchText(filter_text(query, "search")?.unwrap_or_default().replace(' ', "+")))
+        Ok(SearchText(filter_text(query, &opt::SEARCH)?.unwrap_or_default().replace(' ', "+")))
     }
 
     pub(crate) fn matches(&self, name: &str) -> bool {
@@ -38,17 +38,17 @@ impl SearchText {
 
 /// Whether `GET /namespaces` counts the channels that differ from their namespace.
 pub(crate) fn wants_differing(query: Query<'_>) -> Result<bool, Problem> {
-    Ok(switch(query, "differing")?.unwrap_or(false))
+    opt::DIFFERING.in_query(query).is_on()
 }
 
 /// Whether `GET /channels` is sorted by name.
 fn sorts_by_name(query: Query<'_>) -> Result<bool, Problem> {
-    Ok(choice(query, "sort", ["id", "name"])? == Some(1))
+    Ok(opt::SORT.in_query(query).choice(["id", "name"])? == Some("name"))
 }
 
 /// The parameter `after` of `GET /channels`, if it is a name and the list is sorted by name.
 pub(super) fn after_name(query: Query<'_>) -> Result<Option<ChannelName>, Problem> {
-    match query.first("after") {
+    match opt::AFTER.in_query(query).text()? {
         // A space is read as `+`, as in other channel names.
         Some(text) if text.contains(SEPARATOR) && sorts_by_name(query)? => {
             Ok(Some(ChannelName::parse(&text.replace(' ', "+"))?))
@@ -74,11 +74,11 @@ pub(crate) struct ChannelFilter {
 impl ChannelFilter {
     /// Returns `None` if the request asks for all channels, sorted by id.
     pub(crate) fn read(query: Query<'_>) -> Result<Option<Self>, Problem> {
-        let (text, needs_webhooks) = (SearchText::read(query)?, switch(query, "hooks")?.unwrap_or(false));
-        let (needs_queue, sorts_by_name) = (switch(query, "queues")?.unwrap_or(false), sorts_by_name(query)?);
+        let (text, needs_webhooks) = (SearchText::read(query)?, opt::HOOKS.in_query(query).is_on()?);
+        let (needs_queue, sorts_by_name) = (opt::QUEUES.in_query(query).is_on()?, sorts_by_name(query)?);
         let is_search = !text.0.is_empty() || needs_webhooks || needs_queue || sorts_by_name;
-        let wants_largest = switch(query, "largest")?.unwrap_or(false);
-        if wants_largest && (is_search || filter_text(query, "after")?.is_some()) {
+        let wants_largest = opt::LARGEST.in_query(query).is_on()?;
+        if wants_largest && (is_search || filter_text(query, &opt::AFTER)?.is_some()) {
             return Err(Problem::bad_request("The parameter \"largest\" can be combined only with \"limit\"."));
         }
         if !is_search && !wants_largest {
@@ -91,5 +91,5 @@ impl ChannelFilter {
 
 /// Whether `GET /channels/{id}` reports the permissions of the request's tokens.
 pub(crate) fn wants_permissions(query: Query<'_>) -> Result<bool, Problem> {
-    Ok(switch(query, "may")?.unwrap_or(false))
+    opt::SHOWS_MAY.in_query(query).is_on()
 }

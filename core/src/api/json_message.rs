@@ -6,59 +6,32 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde::{Deserialize, Deserializer};
-use serde_json::value::RawValue;
 use wrs_storage::protocol::Wait;
 
 use super::check_name;
 use super::message_key::{KEY_CHARS_MAX, KeyName, MessageKey, resent_field};
 use super::message_options::MessageOptions;
+use super::options::task::read_task;
+use super::options::{Given, Opt, opt};
 use super::problem::{Problem, malformed};
-use super::queue::{group_field, replace_field};
-use super::wait;
 use crate::base::error_code::ErrorCode;
 use crate::codec::json::unescape;
+use crate::codec::members;
 use crate::codec::message::Kind;
 use crate::codec::meta::MessageMeta;
 use crate::codec::trace::TraceContext;
 use crate::model::task_options::TaskOptions;
 use crate::settings::Config;
 
-/// For `#[serde(default, deserialize_with)]`: keeps `null` apart from a missing field.
-pub(crate) fn present<'de, D: Deserializer<'de>>(value: D) -> Result<Option<&'de RawValue>, D::Error> {
-    <&RawValue>::deserialize(value).map(Some)
-}
-
 /// Reads a field that must be a string if it is given.
-pub(crate) fn str_field<'a>(name: &str, value: Option<&'a RawValue>) -> Result<Option<Cow<'a, str>>, Problem> {
-    let Some(json) = value.map(RawValue::get) else { return Ok(None) };
-    // It is valid JSON, so a string without escapes is the text between its quotes.
-    match json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
-        Some(text) if memchr::memchr(b'\\', text.as_bytes()).is_none() => Ok(Some(Cow::Borrowed(text))),
-        _ => serde_json::from_str(json)
-            .map(|text| Some(Cow::Owned(text)))
-            .map_err(|_| malformed(format!("The field \"{name}\" must be a string of valid Unicode."))),
-    }
+#[inline]
+pub(crate) fn str_field<'a>(given: &Given<'a>, option: &Opt) -> Result<Option<Cow<'a, str>>, Problem> {
+    given.json(option).map(|json| members::string(json).ok_or_else(|| not_a_string(option))).transpose()
 }
 
-/// Like [`str_field`].
-pub(crate) fn string_field(name: &str, value: Option<&RawValue>) -> Result<Option<String>, Problem> {
-    Ok(str_field(name, value)?.map(Cow::into_owned))
-}
-
-/// The fields of a message as they were written.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct MessageFields<'a> {
-    pub(crate) data: Option<&'a RawValue>,
-    /// The field `type`.
-    pub(crate) kind: Option<&'a RawValue>,
-    pub(crate) name: Option<&'a RawValue>,
-    pub(crate) key: Option<&'a RawValue>,
-    pub(crate) resent: Option<&'a RawValue>,
-    pub(crate) delay: Option<&'a RawValue>,
-    pub(crate) at: Option<&'a RawValue>,
-    pub(crate) group: Option<&'a RawValue>,
-    pub(crate) replace: Option<&'a RawValue>,
+#[cold]
+fn not_a_string(option: &Opt) -> Problem {
+    malformed(format!("The field \"{}\" must be a string of valid Unicode.", option.name))
 }
 
 #[derive(Clone, Debug)]
@@ -68,7 +41,7 @@ pub(crate) struct JsonMessage {
     pub(crate) options: MessageOptions,
 }
 
-/// The options of a message that do not come from its [`MessageFields`], or that apply if it omits a field.
+/// The options of a message that do not come from its fields, or that apply if it omits a field.
 #[derive(Default)]
 pub(crate) struct Defaults {
     pub(crate) wait: Wait,
@@ -78,11 +51,11 @@ pub(crate) struct Defaults {
 }
 
 impl JsonMessage {
-    pub(crate) fn parse(fields: MessageFields, defaults: Defaults, config: &Config) -> Result<Self, Problem> {
-        let data = fields.data.ok_or_else(|| malformed("The field \"data\" is required."))?;
-        let text = || string_field("data", Some(data)).map(Option::unwrap_or_default);
+    pub(crate) fn parse(given: &Given, defaults: Defaults, config: &Config) -> Result<Self, Problem> {
+        let data = given.json_or_null(&opt::DATA).ok_or_else(|| malformed("The field \"data\" is required."))?;
+        let text = || members::string(data).map(Cow::into_owned).ok_or_else(|| not_a_string(&opt::DATA));
         let string = data.get().strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-        let (kind, payload): (Kind, Vec<u8>) = match str_field("type", fields.kind)?.as_deref() {
+        let (kind, payload): (Kind, Vec<u8>) = match str_field(given, &opt::TYPE)?.as_deref() {
             None | Some("text") if let Some(string) = string => {
                 (Kind::Text, unescape(string.as_bytes()).map_or_else(|| text().map(String::into_bytes), Ok)?)
             }
@@ -93,16 +66,10 @@ impl JsonMessage {
             }
             Some(_) => return Err(malformed("The field \"type\" must be \"text\" or \"binary\".")),
         };
-        let (name, key) = (str_field("name", fields.name)?, str_field("key", fields.key)?);
+        let (name, key) = (str_field(given, &opt::NAME)?, str_field(given, &opt::KEY)?);
         let mut message = JsonMessage::new(kind, payload, name, key, config)?;
-        let wait = wait::in_fields(fields.delay.map(RawValue::get), fields.at.map(RawValue::get))?;
-        let resent_ms = fields.resent.map(resent_field).transpose()?.or(defaults.resent_ms);
-        let task = TaskOptions {
-            wait: wait.unwrap_or(defaults.wait),
-            group: fields.group.map(group_field),
-            replaces: fields.replace.map_or(Ok(false), replace_field)?,
-            trace: defaults.trace,
-        };
+        let resent_ms = given.json(&opt::RESENT).map(resent_field).transpose()?.or(defaults.resent_ms);
+        let task = TaskOptions { trace: defaults.trace, ..read_task(given, defaults.wait)? };
         message.options.task = task.into_shared();
         message.options.key = MessageKey::new(message.options.key.map(|key| key.name).or(defaults.key), resent_ms)?;
         Ok(message)

@@ -5,7 +5,7 @@ use sha2::{Digest, Sha256};
 use wrs_storage::protocol::SEQUENCE_LEAD_MAX;
 
 use super::close::close_key;
-use super::parameters::whole;
+use super::options::{opt, tables};
 use super::problem::Problem;
 use crate::auth::grant::Grant;
 use crate::base::error_code::ErrorCode;
@@ -195,12 +195,13 @@ impl KeyParameters {
         if query.raw().is_empty() {
             return Ok(KeyParameters::default());
         }
-        let is_strict = match query.first("keys").as_deref() {
-            None | Some("") => false,
+        let given = tables::PUBLISH.read_query(query);
+        let is_strict = match given.get(&opt::KEYS).text()?.as_deref() {
+            None => false,
             Some("strict") => true,
             Some(_) => return Err(malformed("The parameter \"keys\" must be \"strict\".")),
         };
-        Ok(KeyParameters { is_strict, resent_ms: whole(query, "resent")?.map(clamp_resent) })
+        Ok(KeyParameters { is_strict, resent_ms: given.get(&opt::RESENT).number()?.map(clamp_resent) })
     }
 }
 

@@ -2,19 +2,15 @@
 
 use std::net::IpAddr;
 
-use super::parameters::read;
-use super::parameters::{switch, whole};
+use super::options::{Opt, body_text, opt, tables};
 use super::problem::Problem;
 use crate::base::id::ClientId;
 use crate::base::text::is_same_name;
 use crate::codec::http::Query;
-use crate::codec::members;
 pub(crate) use crate::peer_message::operator::{ConnectionOrder, RowFilter};
 use crate::telemetry::event::Level;
 
 const LIMIT_DEFAULT: usize = 100;
-/// The maximum number of rows in one response.
-pub(crate) const ROWS_MAX: usize = 1_000;
 /// The longest value of a filter, in bytes.
 const FILTER_BYTES_MAX: usize = 1_024;
 
@@ -45,54 +41,46 @@ pub(crate) struct ListParameters {
     pub(crate) limit: usize,
 }
 
-/// Reads a parameter. An empty one counts as missing.
-fn optional<T>(
-    query: Query<'_>,
-    name: &str,
-    allowed: &str,
-    parse: impl Fn(&str) -> Option<T>,
-) -> Result<Option<T>, Problem> {
-    Ok(read(query, name, allowed, |text| if text.is_empty() { Some(None) } else { parse(text).map(Some) })?.flatten())
-}
-
 /// Reads a parameter that is compared exactly.
-pub(crate) fn filter_text(query: Query<'_>, name: &str) -> Result<Option<String>, Problem> {
-    match query.first(name).filter(|text| !text.is_empty()) {
-        Some(text) if text.len() > FILTER_BYTES_MAX => {
-            Err(Problem::bad_request(format!("The parameter \"{name}\" is longer than {FILTER_BYTES_MAX} bytes.")))
-        }
+pub(crate) fn filter_text(query: Query<'_>, option: &'static Opt) -> Result<Option<String>, Problem> {
+    match option.in_query(query).text()? {
+        Some(text) if text.len() > FILTER_BYTES_MAX => Err(Problem::bad_request(format!(
+            "The parameter \"{}\" is longer than {FILTER_BYTES_MAX} bytes.",
+            option.name
+        ))),
         text => Ok(text.map(String::from)),
     }
 }
 
 /// Reads the parameter `limit`.
 pub(crate) fn row_limit(query: Query<'_>) -> Result<usize, Problem> {
-    match whole(query, "limit")? {
+    match opt::ROW_LIMIT.in_query(query).number()? {
         None => Ok(LIMIT_DEFAULT),
         Some(0) => Err(Problem::bad_request("The parameter \"limit\" must be at least 1.")),
-        Some(limit) => Ok(usize::try_from(limit).map_or(ROWS_MAX, |limit| limit.min(ROWS_MAX))),
+        Some(limit) => Ok(limit as usize),
     }
 }
 
 impl ListParameters {
     pub(crate) fn read(query: Query<'_>) -> Result<Self, Problem> {
-        let address = optional(query, "address", "an IP address", |text| text.parse::<IpAddr>().ok())?;
+        let address = opt::ADDRESS.in_query(query).parse("an IP address", |text| text.parse::<IpAddr>().ok())?;
         super::meta::check_user_parameter(query)?;
         let filter = RowFilter {
-            user: filter_text(query, "user")?,
-            channel: filter_text(query, "channel")?.map(|channel| channel.replace(' ', "+")),
+            user: filter_text(query, &opt::USER)?,
+            channel: filter_text(query, &opt::CHANNEL)?.map(|channel| channel.replace(' ', "+")),
             address: address.map(|address| address.to_canonical()),
         };
-        let node = optional(query, "node", "a node id from GET /cluster", |text| u64::from_str_radix(text, 16).ok())?;
+        let node = opt::NODE
+            .in_query(query)
+            .parse("a node id from GET /cluster", |text| u64::from_str_radix(text, 16).ok())?;
         Ok(ListParameters { filter, node, limit: row_limit(query)? })
     }
 }
 
 impl ConnectionOrder {
     pub(crate) fn read(query: Query<'_>) -> Result<Self, Problem> {
-        let after = optional(query, "after", "a client id", ClientId::parse)?.map(client_number);
-        let sort = |text: &str| ["client", "unsent"].into_iter().find(|known| is_same_name(known, text));
-        match (optional(query, "sort", "client or unsent", sort)?, after) {
+        let after = opt::AFTER.in_query(query).parse("a client id", ClientId::parse)?.map(client_number);
+        match (opt::SORT.in_query(query).choice(["client", "unsent"])?, after) {
             (Some("unsent"), None) => Ok(ConnectionOrder::Unsent),
             (Some("unsent"), Some(_)) => {
                 Err(Problem::bad_request("The parameter \"after\" cannot be combined with sort=unsent."))
@@ -109,18 +97,17 @@ pub(crate) fn client_number(client: ClientId) -> u128 {
 
 /// Whether the client of `DELETE /connections/{client}` may reconnect.
 pub(crate) fn allows_reconnect(query: Query<'_>) -> Result<bool, Problem> {
-    Ok(switch(query, "reconnect")?.unwrap_or(true))
+    Ok(opt::RECONNECT.in_query(query).switch()?.unwrap_or(true))
 }
 
 pub(crate) fn parse_level(text: &str) -> Option<Level> {
     [Level::Debug, Level::Info, Level::Warn].into_iter().find(|level| is_same_name(level.as_str(), text))
 }
 
-pub(super) const LEVEL_FIELDS: [&str; 2] = ["level", "auth"];
-
 /// Reads the body of `PUT /log-level`.
 pub(crate) fn read_level(body: &[u8]) -> Result<Level, Problem> {
-    let [level, _] = members::read(body, true, LEVEL_FIELDS)?;
+    let body = body_text(body)?;
+    let level = tables::LOG_LEVEL.read_body(&body, true)?.get(&opt::LEVEL).text()?;
     let invalid = || Problem::bad_request("The field \"level\" must be \"debug\", \"info\" or \"warn\".");
     level.as_deref().and_then(parse_level).ok_or_else(invalid)
 }

@@ -1,20 +1,20 @@
 //! Parses the messages of a publish, and requests for workers.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use http::StatusCode;
 use serde_json::value::RawValue;
+use wrs_storage::protocol::Wait;
 
+use super::Response;
 use super::create::media_type;
 use super::message_key::{KeyName, KeyParameters, MessageKey, NumberedKey, header_digest};
 use super::message_options::MessageOptions;
 use super::meta::requested_meta;
-use super::parameters::{span, switch, whole};
+use super::options::task::{read_task, refuse_task_parameters};
+use super::options::{opt, tables};
 use super::problem::Problem;
-use super::request_warnings::refuse_task_parameters;
-use super::{Response, wait};
 use crate::base::cursor::Cursor;
 use crate::base::error_code::ErrorCode;
 use crate::codec::events::{escape_line_separators, put_cursor};
@@ -28,10 +28,6 @@ use crate::model::task_options::TaskOptions;
 pub(crate) const POSTED_MAX: usize = 4_096;
 /// How long a request waits for its reply by default.
 const WAIT_DEFAULT: Duration = Duration::from_secs(20);
-/// The maximum time that a request may wait for its reply.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
-/// The maximum number of replies that a request may wait for.
-pub(super) const REPLIES_MAX: u64 = 1_000;
 /// The size of a receipt with the largest numbers.
 const RECEIPT_BYTES_MAX: usize = 144;
 const NO_MESSAGES: &str = "The body contains no messages. Send at least one non-empty line.";
@@ -164,15 +160,15 @@ impl PostedPublish {
     pub(crate) fn read_task_options(&mut self, head: &RequestHead, is_queue: bool) -> Result<(), Problem> {
         let query = head.target.query();
         if !is_queue {
-            return refuse_task_parameters(query);
+            return if query.raw().is_empty() {
+                Ok(())
+            } else {
+                refuse_task_parameters(&tables::PUBLISH.read_query(query))
+            };
         }
         self.posted.use_as_tasks()?;
-        let task = TaskOptions {
-            wait: wait::in_query(query)?.unwrap_or_default(),
-            group: query.first("group").map(Arc::from),
-            replaces: switch(query, "replace")?.unwrap_or(false),
-            trace: head.headers.trace_context(),
-        };
+        let task = read_task(&tables::PUBLISH.read_query(query), Wait::NONE)?;
+        let task = TaskOptions { trace: head.headers.trace_context(), ..task };
         self.options.task = task.into_shared();
         Ok(())
     }
@@ -211,8 +207,9 @@ impl WorkerRequest {
     pub fn parse(query: Query<'_>, body: &[u8]) -> Result<WorkerRequest, Problem> {
         let text =
             std::str::from_utf8(body).map_err(|_| Problem::bad_request("The request body is not valid UTF-8."))?;
-        let replies = whole(query, "replies")?.unwrap_or(1).clamp(1, REPLIES_MAX);
-        let wait = span(query, "wait")?.unwrap_or(WAIT_DEFAULT).min(WAIT_MAX);
+        let given = tables::REQUEST.read_query(query);
+        let replies = given.get(&opt::REPLIES).number()?.unwrap_or(1);
+        let wait = given.get(&opt::WAIT).duration()?.unwrap_or(WAIT_DEFAULT);
         Ok(WorkerRequest { question: question(text), replies, wait })
     }
 }

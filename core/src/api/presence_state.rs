@@ -1,18 +1,15 @@
 //! Parses presence states from requests, and defines the related errors.
 
 use http::StatusCode;
-use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::json_message::string_field;
+use super::json_message::str_field;
+use super::options::{body_text, opt, tables};
 use super::problem::{Problem, malformed};
 use crate::base::error_code::ErrorCode;
 use crate::client_memory::Exhausted;
 use crate::model::presence_state::{STATE_BYTES_MAX, StateError, StateValue};
-
-/// The fields of the body of `PUT /connections/{client}/state`.
-pub(super) const FIELDS: [&str; 3] = ["channel", "state", "auth"];
 
 /// Checks the field `state`. `None` stands for `null` and for an absent field.
 pub(crate) fn read_value(value: Option<&RawValue>) -> Result<StateValue, Problem> {
@@ -30,20 +27,13 @@ pub(crate) fn read_value(value: Option<&RawValue>) -> Result<StateValue, Problem
 
 /// Reads the channel and the state from the body of `PUT /connections/{client}/state`.
 pub(crate) fn read_body(body: &[u8]) -> Result<(String, StateValue), Problem> {
-    #[derive(Deserialize)]
-    struct Body<'a> {
-        #[serde(borrow)]
-        channel: Option<&'a RawValue>,
-        state: Option<&'a RawValue>,
-    }
-    // Serde would also read a struct from an array.
     if !body.trim_ascii_start().starts_with(b"{") {
         return Err(malformed("The body must be a JSON object, such as {\"channel\":\"room:42\",\"state\":1}."));
     }
-    let Body { channel, state } =
-        serde_json::from_slice(body).map_err(|error| malformed(format!("The body is not valid JSON: {error}.")))?;
-    let channel = string_field("channel", channel)?.ok_or_else(|| malformed("The field \"channel\" is required."))?;
-    Ok((channel, read_value(state)?))
+    let body = body_text(body)?;
+    let given = tables::PRESENCE_STATE.read_body(&body, false)?;
+    let channel = str_field(&given, &opt::CHANNEL)?.ok_or_else(|| malformed("The field \"channel\" is required."))?;
+    Ok((channel.into_owned(), read_value(given.json(&opt::PRESENCE_STATE))?))
 }
 
 pub(crate) fn needs_jwt() -> Problem {

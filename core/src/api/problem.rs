@@ -344,7 +344,7 @@ impl From<PublishError> for Problem {
 
 impl From<BodyFault> for Problem {
     fn from(fault: BodyFault) -> Self {
-        Problem::bad_request(fault.to_string())
+        malformed(fault.to_string())
     }
 }
 

@@ -1,29 +1,23 @@
 //! The routes of work queues, their parameters and their errors.
 
 use std::fmt;
-use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use serde_json::value::RawValue;
 use wrs_storage::protocol::{self as storage, Failure, Lease, ListPosition, Operation, TakeDetails, TaskList, Wait};
 
-use super::duration_field::{LEASE_FOR, PAUSE_FOR, WAIT};
-use super::parameters::{either, invalid_field, read, switch};
+use super::options::opt::{self, TASKS_ALLOWED, TASKS_MAX};
+use super::options::task::read_wait;
+use super::options::{Given, Opt, Table, body_text, tables};
 use super::problem::{Problem, malformed};
+use super::task_results;
 use super::warnings::Warnings;
-use super::{task_results, wait};
 use crate::base::cursor::{Cursor, LogId};
 use crate::base::error_code::ErrorCode;
 use crate::base::name::{CHARACTERS, NAME_BYTES_MAX, explain_invalid};
 use crate::base::text;
 use crate::codec::http::Query;
-use crate::codec::members::{self, BodyFault};
 
-/// The range of `prefetch` and `limit`.
-const COUNT: RangeInclusive<u64> = 1..=1_000;
-const COUNT_ALLOWED: &str = "a whole number from 1 to 1000";
 const LIST_LIMIT_DEFAULT: u32 = 100;
 /// A longer `error` or `stack` is truncated, so that its nack still counts.
 const ERROR_BYTES_MAX: usize = 1 << 10;
@@ -41,39 +35,9 @@ const STATES: [(&str, TaskList); 5] = [
 const STATES_ALLOWED: &str = "ready, delayed, leased, blocked or dead";
 const LISTS_ALLOWED: &str = "ready, delayed, leased, blocked, dead or finished";
 
-/// Reads options from a JSON object or a form. Some HTTP clients cannot send an empty POST, so any other body has no options.
-fn fields<const N: usize>(body: &[u8], names: [&'static str; N]) -> Result<[Option<String>; N], Problem> {
-    match members::read(body, true, names) {
-        Err(BodyFault::NotObject | BodyFault::NotText(_)) => Ok([const { None }; N]),
-        fields => fields.map_err(|fault| malformed(fault.to_string())),
-    }
-}
-
-fn field<T>(
-    name: &str,
-    value: Option<String>,
-    allowed: &str,
-    parse: impl Fn(&str) -> Option<T>,
-) -> Result<Option<T>, Problem> {
-    value.map(|value| parse(&value).ok_or_else(|| invalid_field(name, allowed))).transpose()
-}
-
-/// Reads a parameter. An empty one counts as missing.
-fn optional<T>(
-    query: Query<'_>,
-    name: &str,
-    allowed: &str,
-    parse: impl Fn(&str) -> Option<T>,
-) -> Result<Option<T>, Problem> {
-    Ok(read(query, name, allowed, |text| if text.is_empty() { Some(None) } else { parse(text).map(Some) })?.flatten())
-}
-
-fn parse_count(text: &str) -> Option<u32> {
-    u32::try_from(text::whole(text).filter(|count| COUNT.contains(count))?).ok()
-}
-
-pub(crate) fn count(query: Query<'_>, name: &str) -> Result<Option<u32>, Problem> {
-    optional(query, name, COUNT_ALLOWED, parse_count)
+/// Reads a number of tasks.
+pub(crate) fn count(given: &Given, option: &'static Opt) -> Result<Option<u32>, Problem> {
+    Ok(given.get(option).number()?.map(|count| count as u32))
 }
 
 /// A task's id as clients see it.
@@ -114,18 +78,6 @@ fn parse_list(text: &str) -> Option<TaskList> {
     if text.eq_ignore_ascii_case("finished") { Some(TaskList::Finished) } else { parse_state(text) }
 }
 
-/// Reads the field `group`, which is a string or an integer. Any other value gives a text that [`check_group`] refuses.
-pub(crate) fn group_field(value: &RawValue) -> Arc<str> {
-    let number = value.get().parse::<i128>().ok().map(|_| value.get().to_owned());
-    let text = number.or_else(|| serde_json::from_str(value.get()).ok());
-    text.filter(|text| text.len() <= NAME_BYTES_MAX).unwrap_or_default().into()
-}
-
-/// Reads the field `replace`.
-pub(crate) fn replace_field(value: &RawValue) -> Result<bool, Problem> {
-    text::switch(text::value(value.get())).ok_or_else(|| invalid_field("replace", "true or false"))
-}
-
 pub(crate) fn replace_needs_group() -> Problem {
     malformed(
         "The option \"replace\" needs a \"group\", such as \"document-7\", whose last task it replaces.".to_owned(),
@@ -144,10 +96,9 @@ pub(crate) fn check_group(group: &str) -> Result<(), Problem> {
     }
 }
 
-/// Reads the filter `group`. `filters::check` has refused an empty one on the routes that change tasks.
-fn group_filter(query: Query<'_>, field: Option<String>) -> Result<Option<String>, Problem> {
-    let parameter = query.first("group").filter(|group| !group.is_empty()).map(String::from);
-    let group = either("group", parameter, field)?;
+/// Reads the filter `group`. The routes that change tasks have refused an empty one.
+fn group_filter(given: &Given) -> Result<Option<String>, Problem> {
+    let group = given.get(&opt::GROUP_FILTER).string()?;
     group.as_deref().map_or(Ok(()), check_group).map(|()| group)
 }
 
@@ -158,9 +109,8 @@ fn truncated(text: Option<String>, bytes_max: usize) -> Option<String> {
     Some(text)
 }
 
-fn worker_name(query: Query<'_>, field: Option<String>) -> Result<Option<String>, Problem> {
-    let parameter = query.first("worker").map(String::from);
-    either("worker", truncated(parameter, WORKER_BYTES_MAX), truncated(field, WORKER_BYTES_MAX))
+fn worker_name(given: &Given) -> Result<Option<String>, Problem> {
+    Ok(truncated(given.get(&opt::WORKER).string()?, WORKER_BYTES_MAX))
 }
 
 /// A failed attempt. An empty `error` or `stack` counts as missing.
@@ -183,7 +133,7 @@ pub(crate) fn nack(
 }
 
 /// A release, which uses no attempt. Returns `None` for a pause that lacks a wait.
-pub(crate) fn release(lease: Lease, wait: Option<Wait>, pauses: bool) -> Option<Operation> {
+fn release(lease: Lease, wait: Option<Wait>, pauses: bool) -> Option<Operation> {
     match wait.unwrap_or_default() {
         Wait::NONE if pauses => None,
         Wait::For(delay_ms) if !pauses => Some(Operation::GiveBack { lease, delay_ms }),
@@ -191,10 +141,21 @@ pub(crate) fn release(lease: Lease, wait: Option<Wait>, pauses: bool) -> Option<
     }
 }
 
-/// Reads `delay` or `at` from the query or the body.
-fn read_wait(query: Query<'_>, delay: Option<String>, at: Option<String>) -> Result<Option<Wait>, Problem> {
-    let name = if at.is_some() { "at" } else { "delay" };
-    either(name, wait::in_query(query)?, wait::in_fields(delay.as_deref(), at.as_deref())?)
+/// Reads the options of a nack on any transport.
+pub(crate) fn read_nack(lease: Lease, given: &Given) -> Result<Operation, Problem> {
+    let (error, stack) = (given.get(&opt::ERROR).string()?, given.get(&opt::STACK).string()?);
+    Ok(nack(lease, read_wait(given)?, given.get(&opt::DEAD).is_on()?, error, stack))
+}
+
+/// Reads the options of a release on any transport.
+pub(crate) fn read_release(lease: Lease, given: &Given) -> Result<Operation, Problem> {
+    let detail = "The option \"pause\" needs a \"delay\" or an \"at\", until which the queue is paused.";
+    release(lease, read_wait(given)?, given.get(&opt::PAUSE).is_on()?).ok_or_else(|| malformed(detail).public())
+}
+
+/// Reads the options of an extend on any transport.
+pub(crate) fn read_extend(lease: Lease, given: &Given) -> Result<Operation, Problem> {
+    Ok(Operation::Extend { lease, lease_ms: given.get(&opt::LEASE_FOR).number()? })
 }
 
 pub(crate) fn invalid_lease() -> Problem {
@@ -209,31 +170,28 @@ fn parse_acks(text: &str) -> Option<Vec<Option<Lease>>> {
     } else {
         text.split_terminator(',').map(|text| LeaseText::parse(text.trim()).map(Some)).collect::<Option<_>>()?
     };
-    (leases.len() as u64 <= *COUNT.end()).then_some(leases)
+    (leases.len() as u64 <= TASKS_MAX).then_some(leases)
 }
 
-fn read_lease_request(query: Query<'_>, body: &[u8], warnings: &mut Warnings) -> Result<QueueRequest, Problem> {
-    let [limit, lease_for, wait, acks, worker, results, omitted] =
-        fields(body, ["limit", "for", "wait", "acks", "worker", "results", "resultsOmitted"])?;
-    let acks = field("acks", acks, ACKS_ALLOWED, parse_acks)?;
-    let acks = either("acks", optional(query, "acks", ACKS_ALLOWED, parse_acks)?, acks)?;
-    let parse_limit =
-        |text: &str| if acks.is_some() && text::whole(text) == Some(0) { Some(0) } else { parse_count(text) };
-    let limit = field("limit", limit, COUNT_ALLOWED, parse_limit)?;
-    let limit = either("limit", optional(query, "limit", COUNT_ALLOWED, parse_limit)?, limit)?.unwrap_or(1);
-    let lease_ms = LEASE_FOR.in_request(query, lease_for)?;
+fn read_lease_request(given: &Given, warnings: &mut Warnings) -> Result<QueueRequest, Problem> {
+    let acks = given.get(&opt::ACKS).parse(ACKS_ALLOWED, parse_acks)?;
+    // A request may only acknowledge.
+    let limits = u64::from(acks.is_none())..=TASKS_MAX;
+    let parse_limit = |text: &str| u32::try_from(text::whole(text).filter(|limit| limits.contains(limit))?).ok();
+    let limit = given.get(&opt::TASK_LIMIT).parse(TASKS_ALLOWED, parse_limit)?.unwrap_or(1);
+    let lease_ms = given.get(&opt::LEASE_FOR).number()?;
     // A worker must not wait for the results of its acks until another task arrives.
-    let wait = WAIT.in_request(query, wait)?.filter(|_| acks.as_ref().is_none_or(Vec::is_empty));
+    let wait = given.get(&opt::LEASE_WAIT).duration()?.filter(|_| acks.as_ref().is_none_or(Vec::is_empty));
     let results = task_results::read_many(
         acks.as_deref().unwrap_or_default(),
-        results.as_deref(),
-        omitted.as_deref(),
+        given.get(&opt::RESULTS).text()?.as_deref(),
+        given.get(&opt::RESULTS_OMITTED).text()?.as_deref(),
         LeaseText::parse,
         warnings,
     )
     .map_err(malformed)?;
-    let details = TakeDetails { worker: worker_name(query, worker)?, results };
-    Ok(QueueRequest::Lease { limit, lease_ms, wait: Duration::from_millis(wait.unwrap_or(0)), acks, details })
+    let details = TakeDetails { worker: worker_name(given)?, results };
+    Ok(QueueRequest::Lease { limit, lease_ms, wait: wait.unwrap_or_default(), acks, details })
 }
 
 /// A lease as clients see it.
@@ -341,7 +299,25 @@ impl QueueAction<'_> {
         matches!(self, QueueAction::GetTask(cursor) | QueueAction::Cancel(cursor) if cursor != "all")
     }
 
-    /// Options may be in the query or in the body.
+    pub(super) fn table(self) -> &'static Table {
+        use QueueAction::{Cancel, Discard, Resume, Retry};
+        match self {
+            QueueAction::Lease => &tables::LEASE,
+            QueueAction::Ack(_) => &tables::ACK,
+            QueueAction::Nack(_) => &tables::NACK,
+            QueueAction::Extend(_) => &tables::EXTEND,
+            QueueAction::Release(_) => &tables::RELEASE,
+            QueueAction::ListTasks => &tables::TASK_LIST,
+            QueueAction::GetTask(_) => &tables::ONE_TASK,
+            QueueAction::ListDead => &tables::DEAD_LIST,
+            QueueAction::Pause => &tables::PAUSE,
+            QueueAction::Run(_) => &tables::NO_OPTIONS,
+            Cancel("all") => &tables::CANCEL_ALL,
+            Retry("all") | Discard("all") => &tables::ALL_DEAD,
+            Cancel(_) | Retry(_) | Discard(_) | Resume => &tables::NO_FILTERS,
+        }
+    }
+
     pub(crate) fn read(self, query: Query<'_>, body: &[u8], warnings: &mut Warnings) -> Result<QueueRequest, Problem> {
         let lease = |text| LeaseText::parse(text).ok_or_else(invalid_lease);
         let dead_letter = |text| {
@@ -353,68 +329,45 @@ impl QueueAction<'_> {
             parse_task(text)
                 .ok_or_else(|| Problem::bad_request("The cursor is invalid. Pass the field \"cursor\" of a task."))
         };
+        let decoded = body_text(body).unwrap_or_default();
+        let options = || self.table().read_request(query, &decoded);
+        let parameters = || self.table().read_query(query);
         Ok(match self {
-            QueueAction::Lease => read_lease_request(query, body, warnings)?,
-            QueueAction::Pause => {
-                let [duration] = fields(body, ["for"])?;
-                QueueRequest::Pause(PAUSE_FOR.in_request(query, duration)?)
-            }
+            QueueAction::Lease => read_lease_request(&options()?, warnings)?,
+            QueueAction::Pause => QueueRequest::Pause(options()?.get(&opt::PAUSE_FOR).number()?),
             QueueAction::Resume => QueueRequest::Write(Operation::Resume),
             QueueAction::Run(text) => QueueRequest::Write(Operation::Run(task(text)?)),
-            QueueAction::Ack(text) => {
-                QueueRequest::Write(task_results::read_ack(lease(text)?, body, warnings).map_err(malformed)?)
-            }
-            QueueAction::Nack(text) => {
-                let [delay, at, dead, error, stack] = fields(body, ["delay", "at", "dead", "error", "stack"])?;
-                let dead = field("dead", dead, "true or false", text::switch)?;
-                QueueRequest::Write(nack(
-                    lease(text)?,
-                    read_wait(query, delay, at)?,
-                    either("dead", switch(query, "dead")?, dead)?.unwrap_or(false),
-                    either("error", query.first("error").map(String::from), error)?,
-                    either("stack", query.first("stack").map(String::from), stack)?,
-                ))
-            }
-            QueueAction::Release(text) => {
-                let [delay, at, pause] = fields(body, ["delay", "at", "pause"])?;
-                let pause = field("pause", pause, "true or false", text::switch)?;
-                let pauses = either("pause", switch(query, "pause")?, pause)?.unwrap_or(false);
-                let operation = release(lease(text)?, read_wait(query, delay, at)?, pauses);
-                let detail = "The option \"pause\" needs a \"delay\" or an \"at\", until which the queue is paused.";
-                QueueRequest::Write(operation.ok_or_else(|| malformed(detail.to_owned()).public())?)
-            }
+            QueueAction::Ack(text) => QueueRequest::Write(task_results::read_ack(lease(text)?, body, warnings)?),
+            QueueAction::Nack(text) => QueueRequest::Write(read_nack(lease(text)?, &options()?)?),
+            QueueAction::Release(text) => QueueRequest::Write(read_release(lease(text)?, &options()?)?),
+            QueueAction::Extend(text) => QueueRequest::Write(read_extend(lease(text)?, &options()?)?),
             QueueAction::ListTasks => {
-                let list = optional(query, "state", LISTS_ALLOWED, parse_list)?.unwrap_or(TaskList::Ready);
-                let after =
-                    optional(query, "after", "the \"next\" of the previous page", |text| parse_position(list, text))?;
-                let limit = count(query, "limit")?.unwrap_or(LIST_LIMIT_DEFAULT);
-                QueueRequest::ListTasks { list, group: group_filter(query, None)?, after, limit }
+                let given = parameters();
+                let list = given.get(&opt::STATE).parse(LISTS_ALLOWED, parse_list)?.unwrap_or(TaskList::Ready);
+                let position = |text: &str| parse_position(list, text);
+                let after = given.get(&opt::AFTER).parse("the \"next\" of the previous page", position)?;
+                let limit = count(&given, &opt::TASK_LIMIT)?.unwrap_or(LIST_LIMIT_DEFAULT);
+                QueueRequest::ListTasks { list, group: group_filter(&given)?, after, limit }
             }
-            QueueAction::GetTask(text) if switch(query, "finished")? == Some(true) => {
+            QueueAction::GetTask(text) if parameters().get(&opt::FINISHED).is_on()? => {
                 QueueRequest::GetTaskOrRecord(task(text)?)
             }
             QueueAction::GetTask(text) => QueueRequest::GetTask(task(text)?),
             QueueAction::Cancel("all") => {
-                let [state, group] = fields(body, ["state", "group"])?;
-                let state = field("state", state, STATES_ALLOWED, parse_state)?;
-                let list = either("state", optional(query, "state", STATES_ALLOWED, parse_state)?, state)?.ok_or_else(
-                    || malformed(format!("The parameter \"state\" is missing; it must be {STATES_ALLOWED}.")),
-                )?;
-                QueueRequest::Write(match group_filter(query, group)? {
+                let given = options()?;
+                let missing = || malformed(format!("The parameter \"state\" is missing; it must be {STATES_ALLOWED}."));
+                let list = given.get(&opt::STATE).parse(STATES_ALLOWED, parse_state)?.ok_or_else(missing)?;
+                QueueRequest::Write(match group_filter(&given)? {
                     Some(group) => Operation::CancelGroup(list, group, None),
                     None => Operation::CancelAll(list, None),
                 })
             }
             QueueAction::Cancel(text) => QueueRequest::Write(Operation::Cancel(task(text)?)),
-            QueueAction::Extend(text) => {
-                let [lease_for] = fields(body, ["for"])?;
-                let lease_ms = LEASE_FOR.in_request(query, lease_for)?;
-                QueueRequest::Write(Operation::Extend { lease: lease(text)?, lease_ms })
-            }
             QueueAction::ListDead => {
-                let after = optional(query, "after", "the cursor of a dead letter", parse_task)?;
-                let limit = count(query, "limit")?.unwrap_or(LIST_LIMIT_DEFAULT);
-                match group_filter(query, None)? {
+                let given = parameters();
+                let after = given.get(&opt::AFTER).parse("the cursor of a dead letter", parse_task)?;
+                let limit = count(&given, &opt::TASK_LIMIT)?.unwrap_or(LIST_LIMIT_DEFAULT);
+                match group_filter(&given)? {
                     None => QueueRequest::ListDead { after, limit },
                     group => {
                         QueueRequest::ListTasks { list: TaskList::Dead, group, after: after.map(dead_position), limit }
@@ -422,14 +375,12 @@ impl QueueAction<'_> {
                 }
             }
             QueueAction::Retry("all") => {
-                let [group] = fields(body, ["group"])?;
-                let group = group_filter(query, group)?;
+                let group = group_filter(&options()?)?;
                 QueueRequest::Write(group.map_or(Operation::Retry(None), |group| Operation::RetryGroup(group, None)))
             }
             QueueAction::Discard("all") => {
-                let [group] = fields(body, ["group"])?;
                 let of_group = |group| Operation::CancelGroup(TaskList::Dead, group, None);
-                QueueRequest::Write(group_filter(query, group)?.map_or(Operation::Discard(None), of_group))
+                QueueRequest::Write(group_filter(&options()?)?.map_or(Operation::Discard(None), of_group))
             }
             QueueAction::Retry(text) => QueueRequest::Write(Operation::Retry(Some(dead_letter(text)?))),
             QueueAction::Discard(text) => QueueRequest::Write(Operation::Discard(Some(dead_letter(text)?))),
@@ -450,11 +401,12 @@ pub(crate) struct WorkerOptions {
 
 impl WorkerOptions {
     pub(crate) fn read(query: Query<'_>, has_api_token: bool) -> Result<Self, Problem> {
+        let given = tables::SOCKET.read_query(query);
         Ok(WorkerOptions {
             has_api_token,
-            name: worker_name(query, None)?,
-            prefetch: count(query, "prefetch")?.unwrap_or(1),
-            confirm: switch(query, "confirm")?.unwrap_or(false),
+            name: worker_name(&given)?,
+            prefetch: count(&given, &opt::PREFETCH)?.unwrap_or(1),
+            confirm: given.get(&opt::CONFIRM).is_on()?,
         })
     }
 }

@@ -7,22 +7,18 @@ use bytes::{BufMut, BytesMut};
 use http::StatusCode;
 
 use super::Response;
-use super::parameters::{choice, invalid, read, span, switch, whole};
+use super::options::{invalid_parameter, opt, tables};
 use super::problem::Problem;
 use super::response::{put_json_text, put_message};
 use crate::base::cursor::{Cursor, Resume, Since};
 use crate::base::text;
-use crate::base::time::rfc_3339;
+use crate::base::time::{restore_plus, rfc_3339};
 use crate::codec::encoding::EventFormat;
 use crate::codec::http::{FieldName, Fields, Head, Query, ascii};
 use crate::codec::object;
 
 /// The default number of messages in one response.
 const LIMIT_DEFAULT: u64 = 100;
-/// The maximum number of messages in one response. A larger `limit` is reduced to this.
-pub(super) const LIMIT_MAX: u64 = 1_000;
-/// The longest that a request may wait for the next message.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The usual size of a message object without its data.
 const OBJECT_BYTES: usize = 72;
 
@@ -44,13 +40,13 @@ pub struct ReadHistory {
 impl ReadHistory {
     /// `now` is the time since the Unix epoch, so that `since` can be a time.
     pub fn read_at(query: Query<'_>, headers: &impl Fields, now: Duration) -> Result<Self, Problem> {
-        let cursor = |text: &str| if text.is_empty() { Some(None) } else { Cursor::parse(text).map(Some) };
+        let given = tables::POLL.read_query(query);
         Ok(ReadHistory {
             since: since_at(query, headers, now)?,
-            before: read(query, "before", "a cursor", cursor)?.flatten(),
-            limit: whole(query, "limit")?.unwrap_or(LIMIT_DEFAULT).clamp(1, LIMIT_MAX),
-            wait: span(query, "wait")?.unwrap_or_default().min(WAIT_MAX),
-            newest: choice(query, "order", ["oldest", "newest"])? == Some(1),
+            before: given.get(&opt::BEFORE).parse("a cursor", Cursor::parse)?,
+            limit: given.get(&opt::MESSAGE_LIMIT).number()?.unwrap_or(LIMIT_DEFAULT),
+            wait: given.get(&opt::WAIT).duration()?.unwrap_or_default(),
+            newest: given.get(&opt::ORDER).choice(["oldest", "newest"])? == Some("newest"),
         })
     }
 }
@@ -72,10 +68,13 @@ impl<'r> GivenPosition<'r> {
             return Some(GivenPosition::Header(ascii(value).unwrap_or("?")));
         }
         let is_given = |value: &Cow<str>| !text::value(value).is_empty();
-        match query.all("lastEventId").filter(is_given).last() {
-            Some(value) => Some(GivenPosition::Parameter("lastEventId", value)),
-            None => query.first("since").filter(is_given).map(|value| GivenPosition::Parameter("since", value)),
-        }
+        let (name, value) = match query.all(opt::LAST_EVENT_ID.name).filter(is_given).last() {
+            Some(value) => (opt::LAST_EVENT_ID.name, value),
+            None => (opt::SINCE.name, query.first(opt::SINCE.name).filter(is_given)?),
+        };
+        // It has one position for each channel.
+        let restored = value.contains(' ').then(|| value.split(',').map(restore_plus).collect::<Vec<_>>().join(","));
+        Some(GivenPosition::Parameter(name, restored.map_or(value, Cow::Owned)))
     }
 
     pub(crate) fn text(&self) -> &str {
@@ -93,7 +92,7 @@ pub(crate) fn since_at(query: Query<'_>, headers: &impl Fields, now: Duration) -
         Some(GivenPosition::Header(id)) => Ok(Some(Since::of_last_event_id(id))),
         Some(GivenPosition::Parameter(name, given)) => {
             let given = text::value(&given);
-            Since::parse_at(given, now).map(Some).map_err(|allowed| invalid(name, given, &allowed))
+            Since::parse_at(given, now).map(Some).map_err(|allowed| invalid_parameter(name, given, &allowed))
         }
     }
 }
@@ -124,14 +123,13 @@ pub struct StreamOptions {
 impl StreamOptions {
     /// Reads the parameters of a stream.
     pub fn parse(query: Query<'_>) -> Result<Self, Problem> {
-        Ok(StreamOptions { format: EventFormat::read(query)?, beats: switch(query, "beat")?.unwrap_or(false) })
+        Ok(StreamOptions { format: EventFormat::read(query)?, beats: opt::BEAT.in_query(query).is_on()? })
     }
 }
 
 impl EventFormat {
     pub(crate) fn read(query: Query<'_>) -> Result<Self, Problem> {
         let words = [
-            ("", Self::Text),
             ("plain", Self::Plain),
             ("json", Self::Json),
             ("named", Self::Named),
@@ -139,7 +137,9 @@ impl EventFormat {
             ("named-text", Self::NamedText),
         ];
         let find = |text: &str| words.into_iter().find(|(word, _)| text::is_same_name(word, text));
-        Ok(read(query, "format", "plain, text, json, named or named-text", find)?
+        Ok(opt::FORMAT
+            .in_query(query)
+            .parse("plain, text, json, named or named-text", find)?
             .map_or(Self::Text, |(_, format)| format))
     }
 }

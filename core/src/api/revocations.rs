@@ -5,15 +5,12 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use super::meta::{check_user_in_body, check_user_parameter};
+use super::options::{body_text, opt, tables};
 use super::problem::Problem;
 use crate::base::duration;
 use crate::base::text::{self, shorten};
 use crate::codec::http::Query;
-use crate::codec::members;
 use crate::model::revocations::{FOREVER, USER_BYTES_MAX, is_user};
-
-/// The fields of `POST /revocations`.
-pub(super) const FIELDS: [&str; 3] = ["user", "ban", "auth"];
 
 /// A method of `/revocations`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,10 +55,11 @@ pub(super) fn user(place: &str, given: Option<&str>) -> Result<Arc<str>, Problem
 
 impl RevokeUser {
     pub(crate) fn read(body: &[u8]) -> Result<Self, Problem> {
-        let [given, ban, _] = members::read(body, true, FIELDS)?;
+        let text = body_text(body)?;
+        let given = tables::REVOCATION.read_body(&text, true)?;
         check_user_in_body(body)?;
-        let user = user("field", given.as_deref())?;
-        let ban = match ban.as_deref().map(text::value) {
+        let user = user("field", given.get(&opt::USER).text()?.as_deref())?;
+        let ban = match given.get(&opt::BAN).text()?.as_deref().map(text::value) {
             None => 0,
             Some("-1") => FOREVER,
             Some(text) => duration::millis(text).map(|millis| millis.div_ceil(1_000)).map_err(|error| {
@@ -76,5 +74,5 @@ impl RevokeUser {
 /// Reads the user of `DELETE /revocations`.
 pub(crate) fn lifted_user(query: Query<'_>) -> Result<Arc<str>, Problem> {
     check_user_parameter(query)?;
-    user("parameter", query.first("user").as_deref())
+    user("parameter", opt::USER.in_query(query).text()?.as_deref())
 }

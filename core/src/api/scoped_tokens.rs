@@ -5,6 +5,7 @@ use http::StatusCode;
 use serde::Serialize;
 
 use super::create::check_content_type;
+use super::options::{body_text, opt, tables};
 use super::problem::Problem;
 use super::response::put_json_text;
 use super::{MILLIS_OR_CLIENTS_MAX, Response};
@@ -12,10 +13,6 @@ use crate::auth::tokens::{Permissions, ScopedToken, ScopedTokenId};
 use crate::base::duration;
 use crate::base::text::{self, is_same_name, shorten};
 use crate::codec::http::Fields;
-use crate::codec::members;
-
-/// The known fields of a body. `auth` is read with the credentials, and is listed here only to reject a duplicate.
-pub(super) const MEMBERS: [&str; 3] = ["may", "ttl", "auth"];
 
 /// The requested settings of a scoped token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,10 +27,11 @@ impl CreateScopedToken {
     /// Reads the body of `POST /channels/{id}/tokens`.
     pub(crate) fn parse(headers: &impl Fields, body: &[u8]) -> Result<Self, Problem> {
         check_content_type(headers)?;
-        let [permissions, ttl, _] = members::read(body, true, MEMBERS)?;
+        let body = body_text(body)?;
+        let given = tables::NEW_TOKEN.read_body(&body, true)?;
         Ok(CreateScopedToken {
-            permissions: rights(permissions.as_deref())?,
-            ttl_ms: ttl.map_or(Ok(None), |text| parse_ttl(&text))?,
+            permissions: rights(given.get(&opt::MAY).text()?.as_deref())?,
+            ttl_ms: given.get(&opt::TTL).text()?.map_or(Ok(None), |text| parse_ttl(&text))?,
         })
     }
 }

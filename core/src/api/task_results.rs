@@ -1,7 +1,6 @@
 //! The results that workers send with their acks.
 //!
 //! A result that cannot be stored does not fail its ack, because the task would then run again. Its record says that it was omitted.
-//! Errors are sentences for the client.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +8,17 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use wrs_storage::protocol::{Lease, Operation, TaskResult};
 
+use super::options::{Given, body_text, opt, tables};
+use super::problem::Problem;
 use super::warnings::Warnings;
-use crate::base::text::{self, shorten};
-use crate::codec::members;
+use crate::base::text::shorten;
 
 const RESULT_BYTES_MAX: usize = 16 << 10;
 const OMITTED: &str = "A result was not stored, because it is not valid JSON of at most 16 KiB and 120 levels.";
 pub(crate) const NOT_KEPT: &str = "A result was not stored, because the queue has no \"keep\".";
 
 /// Returns the result verbatim if it can be stored.
-pub(crate) fn checked(value: &RawValue) -> TaskResult {
+fn checked(value: &RawValue) -> TaskResult {
     let json = value.get();
     // Strict parsers refuse huge numbers, lone surrogates and 128 levels. One such result would make a whole list unreadable for them.
     // The brackets leave room for the levels of that list.
@@ -39,7 +39,7 @@ fn checked_with_warning(value: &RawValue, warnings: &mut Warnings) -> TaskResult
 }
 
 /// An ack with the fields `result` and `resultOmitted`. The first takes precedence.
-pub(crate) fn ack(lease: Lease, result: Option<TaskResult>, is_omitted: bool) -> Operation {
+fn ack(lease: Lease, result: Option<TaskResult>, is_omitted: bool) -> Operation {
     match result.or(is_omitted.then_some(TaskResult::Omitted)) {
         Some(result) => Operation::AckWithResult(lease, result),
         None => Operation::Ack(lease),
@@ -47,26 +47,29 @@ pub(crate) fn ack(lease: Lease, result: Option<TaskResult>, is_omitted: bool) ->
 }
 
 /// Reads the body of a single ack. It need not be JSON, because some HTTP clients cannot send an empty POST.
-pub(super) fn read_ack(lease: Lease, body: &[u8], warnings: &mut Warnings) -> Result<Operation, String> {
+pub(super) fn read_ack(lease: Lease, body: &[u8], warnings: &mut Warnings) -> Result<Operation, Problem> {
     if body.is_empty() {
         return Ok(Operation::Ack(lease));
     }
-    let decoded = text::decode(body).unwrap_or_default();
-    let Ok([result, omitted]) = members::raw(text::trim(&decoded), ["result", "resultOmitted"]) else {
+    let decoded = body_text(body);
+    let Some(given) = decoded.as_ref().ok().and_then(|text| tables::ACK.read_body(text, false).ok()) else {
         let is_omitted = memchr::memmem::find(body, b"result").is_some();
         if is_omitted {
             warnings.push(OMITTED.to_owned());
         }
         return Ok(ack(lease, None, is_omitted));
     };
-    let is_omitted = match omitted.map(RawValue::get) {
-        None | Some("null") => false,
-        Some(given) => text::switch(text::value(given)).ok_or("The field \"resultOmitted\" must be true or false.")?,
-    };
-    Ok(ack(lease, result.map(|value| checked_with_warning(value, warnings)), is_omitted))
+    ack_of_options(lease, &given, warnings)
+}
+
+/// Reads the options of an ack on any transport.
+pub(crate) fn ack_of_options(lease: Lease, given: &Given, warnings: &mut Warnings) -> Result<Operation, Problem> {
+    let result = given.json_or_null(&opt::RESULT).map(|value| checked_with_warning(value, warnings));
+    Ok(ack(lease, result, given.get(&opt::RESULT_OMITTED).is_on()?))
 }
 
 /// Reads the fields `results` and `resultsOmitted` of a request for tasks. Returns nothing, or an entry for each valid lease in `acks`.
+/// An error is a sentence for the client.
 pub(super) fn read_many(
     acks: &[Option<Lease>],
     results: Option<&str>,

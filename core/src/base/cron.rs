@@ -18,6 +18,7 @@ const FIELDS: [(&str, &str, u32); 5] = [
 ];
 const DAYS_AND_MONTHS: &str = "SUNDAY MONDAY TUESDAY WEDNESDAY THURSDAY FRIDAY SATURDAY \
                                JANUARY FEBRUARY MARCH APRIL MAY JUNE JULY AUGUST SEPTEMBER OCTOBER NOVEMBER DECEMBER";
+const EXTENSION: &str = "is an extension of other schedulers, which crontab does not have";
 
 #[derive(Clone, Debug)]
 pub(crate) struct Timetable {
@@ -32,9 +33,14 @@ fn abbreviate(expression: &str) -> Result<String, String> {
     let abbreviate_word = |piece: &str| {
         let (word, rest) = piece.split_at(piece.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(piece.len()));
         if let Some(other) = rest.chars().find(|c| !c.is_ascii_digit() && !" *,-/".contains(*c)) {
-            return Err(format!("it contains {other:?}"));
+            return Err(match other {
+                '?' => "it contains '?', which crontab writes as *".to_owned(),
+                '#' => format!("# {EXTENSION}"),
+                _ => format!("it contains {other:?}"),
+            });
         }
         match word.get(..3).filter(|_| DAYS_AND_MONTHS.split(' ').any(|name| name.starts_with(word))) {
+            None if matches!(word, "L" | "W" | "LW" | "H") => Err(format!("{word} {EXTENSION}")),
             None if !word.is_empty() => Err(format!("{word} is not a day or a month")),
             short => Ok(format!("{}{rest}", short.unwrap_or_default())),
         }
@@ -71,12 +77,20 @@ fn parse_with_lists(expression: &str) -> Option<Cron> {
     parse_cron(&fields.join(" "))
 }
 
+fn find_zone(name: &str) -> Option<TimeZone> {
+    TimeZoneDatabase::bundled().get(name).ok().filter(|zone| !zone.is_unknown())
+}
+
+/// Whether the first or the last word gives a time zone, as some schedulers allow.
+fn has_zone(text: &str) -> bool {
+    let mut words = text.split_whitespace();
+    let is_zone = |word: &str| word.to_ascii_uppercase().contains("TZ=") || find_zone(word).is_some();
+    words.next().into_iter().chain(words.next_back()).any(is_zone)
+}
+
 /// Parses each field on its own, so that an error can name it.
 fn check_fields(expression: &str) -> Result<(), String> {
-    let count = expression.split_whitespace().count();
-    if count != FIELDS.len() {
-        return Err(format!("it has {count} instead of the 5 fields minute, hour, day, month and weekday"));
-    }
+    let count = FIELDS.len();
     for (index, (field, (name, values, step_max))) in expression.split(' ').zip(FIELDS).enumerate() {
         if parse_cron(&format!("{}{field}{}", "* ".repeat(index), " *".repeat(count - 1 - index))).is_none() {
             return Err(format!("the {name} takes {values}, with ranges in ascending order"));
@@ -96,11 +110,19 @@ impl Timetable {
         if text.len() > EXPRESSION_BYTES_MAX {
             return Err(format!("it exceeds {EXPRESSION_BYTES_MAX} bytes"));
         }
+        if has_zone(text) {
+            return Err("its time zone belongs in the field \"timezone\"".to_owned());
+        }
         let mut expression = text.split_whitespace().collect::<Vec<_>>().join(" ").to_ascii_uppercase();
         for separator in [",", "-", "/"] {
             expression = expression.split(separator).map(str::trim).collect::<Vec<_>>().join(separator);
         }
         if !expression.starts_with('@') {
+            // This comes first, because the dialects with seconds or a year also have other characters.
+            let count = expression.split_whitespace().count();
+            if count != FIELDS.len() {
+                return Err(format!("it has {count} instead of the 5 fields minute, hour, day, month and weekday"));
+            }
             expression = abbreviate(&expression)?;
             check_fields(&expression)?;
         }
@@ -112,8 +134,7 @@ impl Timetable {
 
     /// Returns `None` unless `name` is in the IANA time zone database.
     pub(crate) fn in_zone(self, name: &str) -> Option<Self> {
-        let zone = TimeZoneDatabase::bundled().get(name).ok().filter(|zone| !zone.is_unknown())?;
-        Some(Timetable { zone, ..self })
+        Some(Timetable { zone: find_zone(name)?, ..self })
     }
 
     pub(crate) fn expression(&self) -> &str {
@@ -208,6 +229,20 @@ mod tests {
         }
         for zone in ["Berlin", "Etc/Unknown", "+01:00", ""] {
             assert!(Timetable::parse("@daily").unwrap().in_zone(zone).is_none(), "{zone}");
+        }
+    }
+
+    #[test]
+    fn another_dialect_is_told_how_it_differs() {
+        for (cause, expressions) in [
+            ("\"timezone\"", "CRON_TZ=Europe/Berlin 0 9 * * *|TZ=UTC @daily|0 9 * * * Europe/Berlin|@daily UTC"),
+            ("instead of the 5 fields", "0 0 9 * * ?|0 0 9 ? * MON 2027|cron(0 9 * * ? *)"),
+            ("writes as *", "0 9 ? * MON"),
+            ("an extension", "0 0 L * *|0 0 15W * *|0 0 * * 5#2|H 9 * * *"),
+        ] {
+            for expression in expressions.split('|') {
+                assert!(Timetable::parse(expression).unwrap_err().contains(cause), "{expression}");
+            }
         }
     }
 

@@ -209,8 +209,7 @@ pub(crate) fn parse_rfc_3339(text: &str) -> Option<Duration> {
     let (sign, offset) = offset.split_at_checked(1)?;
     let (time, offset) = (utc(time)?, utc(&format!("1970-01-01T{offset}:00"))?);
     match sign {
-        // In a query, an unencoded plus sign arrives as a space.
-        "+" | " " => Some(time.saturating_sub(offset)),
+        "+" => Some(time.saturating_sub(offset)),
         "-" => Some(time + offset),
         _ => None,
     }
@@ -262,7 +261,6 @@ mod tests {
             ("2026-01-31T11:59:00Z", 60_000),
             ("2026-01-31t11:59:59.750z", 250),
             ("2026-01-31T13:29:00+01:30", 60_000),
-            ("2026-01-31T13:29:00 01:30", 60_000),
             ("2026-01-31T06:59:00.000000-05:00", 60_000),
             ("2030-01-01T00:00:00Z", 0),
             ("30d", 2_592_000_000),

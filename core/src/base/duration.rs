@@ -19,7 +19,13 @@ pub enum DurationError {
     CapitalM,
     /// Months and years vary in length.
     Months,
-    /// The text is malformed, or its value is out of range.
+    /// A fraction of days or weeks, which vary in length for `jiff`.
+    FractionOfDays,
+    /// A fraction has more than nine digits.
+    Decimals,
+    /// The text starts like a duration, but its notation is not supported.
+    Notation,
+    /// The text is not a duration at all, or its value is out of range.
     Invalid,
 }
 
@@ -32,6 +38,9 @@ impl DurationError {
                 "a duration with \"m\" for minutes or \"30d\" for a month, because \"M\" is ambiguous".into()
             }
             Self::Months => "a duration in days, such as \"30d\", because months and years vary in length".into(),
+            Self::FractionOfDays => "a duration in whole days or in hours, such as \"36h\"".into(),
+            Self::Decimals => "a duration with at most nine decimals".into(),
+            Self::Notation => format!("{allowed}, with a notation like \"1h30m\" or \"PT10M\" for a duration").into(),
             Self::Invalid => allowed.into(),
         }
     }
@@ -58,14 +67,33 @@ pub(crate) fn parse(text: &str) -> Result<Duration, DurationError> {
     }
     // jiff reads `1,000s` as one second.
     if text.split(',').skip(1).any(|rest| !rest.starts_with(' ')) {
-        return Err(DurationError::Invalid);
+        return Err(explain(text));
     }
-    let span: Span = text.to_ascii_lowercase().parse().map_err(|_| DurationError::Invalid)?;
+    let span: Span = text.to_ascii_lowercase().parse().map_err(|error: jiff::Error| match explain(text) {
+        DurationError::Notation if error.is_range() => DurationError::Invalid,
+        cause => cause,
+    })?;
     if span.get_years() != 0 || span.get_months() != 0 {
         return Err(DurationError::Months);
     }
     let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok();
     duration.and_then(|duration| duration.try_into().ok()).ok_or(DurationError::Invalid)
+}
+
+/// Finds out why `jiff` cannot read a text.
+#[cold]
+fn explain(text: &str) -> DurationError {
+    let is_digit = |c: char| c.is_ascii_digit();
+    if !text.trim_start_matches(['P', 'p', 'T', 't']).starts_with(is_digit) {
+        return DurationError::Invalid;
+    }
+    let fraction = text.split_once('.').map_or("", |(_, fraction)| fraction);
+    let unit = fraction.trim_start_matches(is_digit);
+    match fraction.len() - unit.len() {
+        10.. => DurationError::Decimals,
+        1.. if unit.trim_start().starts_with(['d', 'D', 'w', 'W']) => DurationError::FractionOfDays,
+        _ => DurationError::Notation,
+    }
 }
 
 /// Like `parse`, in milliseconds. It rounds up, so that only zero becomes zero.
@@ -137,6 +165,9 @@ mod tests {
             (r#""1.5s" or "1.5ms""#, &["1.5"]),
             (r#""M" is ambiguous"#, &["1M", "1 M", "1H30M", "1M15d"]),
             ("months and years", &["1mo", "1 Month", "P1M", "p1m", "1y"]),
+            ("whole days", &["1.5d", "7.0d", "0.5 weeks", "P1.5D"]),
+            ("nine decimals", &["1234.5678901234567ms", "59.99987292289734s"]),
+            ("a notation like", &["1.00:00:00", "1,000s", "10:00", "1e-05s"]),
             ("other", &["", "s", "-1", "-1s", "5m ago", "1,000s", "10 0s", "10:00", "1e3", "99999999999999999s"]),
         ] {
             for text in texts {

@@ -142,11 +142,33 @@ pub fn is_same_name(a: &str, b: &str) -> bool {
     a == b || letters(a).eq(letters(b))
 }
 
-/// Finds a name as [`is_same_name`] does. It is scanned only once, because a client can pad it with any number of `-`.
+/// A name without its case, `-` and `_`, to compare with many others. A client can pad it with any number of `-`, so it is scanned
+/// only once.
+#[derive(Debug)]
+pub(crate) struct Letters(SmallVec<u8, 64>);
+
+impl Letters {
+    pub(crate) fn of(name: &str) -> Self {
+        Letters(letters(name).collect())
+    }
+
+    /// Compares as [`is_same_name`] does.
+    pub(crate) fn spell(&self, known: &str) -> bool {
+        known.len() >= self.0.len() && letters(known).eq(self.0.iter().copied())
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        let text = std::str::from_utf8(&self.0);
+        debug_assert!(text.is_ok(), "only ASCII characters were changed");
+        text.unwrap_or_default()
+    }
+}
+
+/// Finds a name as [`is_same_name`] does.
 pub(crate) fn position_of_name(known: &[&str], name: &str) -> Option<usize> {
     known.iter().position(|known| *known == name).or_else(|| {
-        let wanted: SmallVec<u8, 64> = letters(name).collect();
-        known.iter().position(|known| letters(known).eq(wanted.iter().copied()))
+        let wanted = Letters::of(name);
+        known.iter().position(|known| wanted.spell(known))
     })
 }
 

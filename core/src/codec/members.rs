@@ -4,10 +4,11 @@
 //! interpret, so `5`, `"5"` and the form value `5` are equivalent. A wanted field that occurs twice, in any spelling, is
 //! rejected, because two parsers could choose different values.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use serde::Deserializer;
-use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use smallvec::SmallVec;
 
@@ -49,6 +50,25 @@ impl fmt::Display for BodyFault {
 
 impl std::error::Error for BodyFault {}
 
+/// How a body is written.
+pub(crate) enum Notation<'b> {
+    Empty,
+    Form(Query<'b>),
+    /// Any other text, which [`try_for_each`] refuses unless it is an object.
+    Json(&'b str),
+}
+
+impl<'b> Notation<'b> {
+    pub(crate) fn of(body: &'b str, may_be_form: bool) -> Result<Self, BodyFault> {
+        match text::trim(body) {
+            "" => Ok(Notation::Empty),
+            json if !may_be_form || json.starts_with('{') || !json.contains('=') => Ok(Notation::Json(json)),
+            form if form.matches('&').count() >= QUERY_PARAMETERS_MAX => Err(BodyFault::TooManyFields),
+            form => Ok(Notation::Form(Query::new(form))),
+        }
+    }
+}
+
 /// Returns the values of the named fields as text, with `None` for each that is missing, `null` or empty. An empty body counts as
 /// an empty object. If `may_be_form` is set, the body may be a form instead.
 pub(crate) fn read<const N: usize>(
@@ -57,12 +77,17 @@ pub(crate) fn read<const N: usize>(
     names: [&'static str; N],
 ) -> Result<[Option<String>; N], BodyFault> {
     let body = text::decode(body).map_err(BodyFault::NotText)?;
-    let body = text::trim(&body);
-    match body {
-        "" => Ok([const { None }; N]),
-        _ if may_be_form && !body.starts_with('{') && body.contains('=') => of_fields(Query::new(body), names),
-        _ => Ok(raw(body, names)?.map(|value| text_of(value?.get()))),
+    let mut values = [const { None }; N];
+    match Notation::of(&body, may_be_form)? {
+        Notation::Empty => {}
+        Notation::Form(form) => {
+            for (name, value) in form.pairs().filter(|(_, value)| !value.is_empty()) {
+                store(&names, &mut values, &name, value.into_owned()).map_err(BodyFault::Twice)?;
+            }
+        }
+        Notation::Json(object) => values = raw(object, names)?.map(|value| text_of(value?)),
     }
+    Ok(values)
 }
 
 /// Returns the named fields of a JSON object verbatim, with `None` for each that is missing.
@@ -70,38 +95,70 @@ pub(crate) fn raw<'j, const N: usize>(
     object: &'j str,
     names: [&'static str; N],
 ) -> Result<[Option<&'j RawValue>; N], BodyFault> {
-    raw_and_unknown(object, names).map(|(values, _)| values)
+    let mut values = [None; N];
+    try_for_each(object, |name, value| store(&names, &mut values, name, value)).map(|()| values)
 }
 
-/// Like [`raw`], and also returns whether the object has other fields.
-pub(crate) fn raw_and_unknown<'j, const N: usize>(
+/// Stores the value of a wanted field. Fails with its name if it has one already.
+fn store<T>(names: &[&'static str], values: &mut [Option<T>], name: &str, value: T) -> Result<(), &'static str> {
+    match position_of_name(names, name).and_then(|index| names.get(index).zip(values.get_mut(index))) {
+        Some((name, place)) => place.replace(value).map_or(Ok(()), |_| Err(*name)),
+        None => Ok(()),
+    }
+}
+
+/// Calls `visit` with the name and the value of each field of an object. It fails with the name of a field that is repeated.
+#[inline]
+pub(crate) fn try_for_each<'j>(
     object: &'j str,
-    names: [&'static str; N],
-) -> Result<([Option<&'j RawValue>; N], bool), BodyFault> {
+    visit: impl FnMut(&str, &'j RawValue) -> Result<(), &'static str>,
+) -> Result<(), BodyFault> {
     if !object.starts_with('{') {
         return Err(if object.starts_with("'{") { BodyFault::Unquoted } else { BodyFault::NotObject });
     }
     let mut json = serde_json::Deserializer::from_str(object);
-    let members = json.deserialize_map(Members(&names)).and_then(|members| json.end().map(|()| members));
-    members.map_err(|error| match object.contains('"') {
+    EachField(visit).deserialize(&mut json).and_then(|()| json.end()).map_err(|error| match object.contains('"') {
         true => BodyFault::Malformed(error.to_string()),
         false => BodyFault::Unquoted,
     })
 }
 
-/// The named fields of each object in a list.
-pub(crate) type Objects<'j, const N: usize> = SmallVec<[Option<&'j RawValue>; N], 1>;
+struct EachField<F>(F);
 
-/// Reads `{"LIST":[{…},…]}` in one pass, where [`raw`] needs one for each level. Returns `None` for any other text, for an unknown
-/// field, and unless the list has 1 to `len_max` objects.
-pub(crate) fn listed_objects<'j, const N: usize>(
+impl<'de, F: FnMut(&str, &'de RawValue) -> Result<(), &'static str>> DeserializeSeed<'de> for EachField<F> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, object: D) -> Result<(), D::Error> {
+        object.deserialize_map(self)
+    }
+}
+
+impl<'de, F: FnMut(&str, &'de RawValue) -> Result<(), &'static str>> Visitor<'de> for EachField<F> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut object: A) -> Result<(), A::Error> {
+        while let Some(Text(name)) = object.next_key()? {
+            self.0(&name, object.next_value()?)
+                .map_err(|name| A::Error::custom(format_args!("the field \"{name}\" appears more than once")))?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads `{"LIST":[{…},…]}` in one pass, where [`try_for_each`] needs one for each level. `new` starts an object, and `add` gives it
+/// a field. Returns `None` for any other text, if `add` returns false, and unless the list has 1 to `len_max` objects.
+pub(crate) fn listed_objects<'j, T>(
     object: &'j str,
-    list: &'static str,
-    names: [&'static str; N],
-    len_max: usize,
-) -> Option<Objects<'j, N>> {
-    let mut json = serde_json::Deserializer::from_str(object);
-    let objects = json.deserialize_map(OnlyField(list, ObjectList { names: &names, len_max })).ok()?;
+    (list, len_max): (&'static str, usize),
+    new: impl Fn() -> T,
+    add: impl Fn(&mut T, &str, &'j RawValue) -> bool,
+) -> Option<SmallVec<T, 1>> {
+    let (mut json, mut objects) = (serde_json::Deserializer::from_str(object), SmallVec::new());
+    json.deserialize_map(OnlyField(list, ObjectList { objects: &mut objects, len_max, new, add })).ok()?;
     (json.end().is_ok() && !objects.is_empty()).then_some(objects)
 }
 
@@ -117,72 +174,61 @@ impl<'de, S: DeserializeSeed<'de>> Visitor<'de> for OnlyField<S> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<S::Value, A::Error> {
         // The deserializer refuses an object with fields that are left unread.
-        match object.next_key_seed(FieldIndex(&[self.0]))?.flatten() {
-            Some(_) => object.next_value_seed(self.1),
-            None => Err(A::Error::missing_field(self.0)),
+        match object.next_key()? {
+            Some(Text(name)) if name == self.0 => object.next_value_seed(self.1),
+            _ => Err(A::Error::missing_field(self.0)),
         }
     }
 }
 
-struct ObjectList<'n, const N: usize> {
-    names: &'n [&'static str; N],
+/// The objects are built in place, because they are large.
+struct ObjectList<'o, T, N, F> {
+    objects: &'o mut SmallVec<T, 1>,
     len_max: usize,
+    new: N,
+    add: F,
 }
 
-impl<'de, const N: usize> DeserializeSeed<'de> for ObjectList<'_, N> {
-    type Value = Objects<'de, N>;
+impl<'de, T, N: Fn() -> T, F: Fn(&mut T, &str, &'de RawValue) -> bool> DeserializeSeed<'de>
+    for ObjectList<'_, T, N, F>
+{
+    type Value = ();
 
-    fn deserialize<D: Deserializer<'de>>(self, list: D) -> Result<Self::Value, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(self, list: D) -> Result<(), D::Error> {
         list.deserialize_seq(self)
     }
 }
 
-impl<'de, const N: usize> Visitor<'de> for ObjectList<'_, N> {
-    type Value = Objects<'de, N>;
+impl<'de, T, N: Fn() -> T, F: Fn(&mut T, &str, &'de RawValue) -> bool> Visitor<'de> for ObjectList<'_, T, N, F> {
+    type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a list")
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
-        let mut objects = Objects::new();
-        while let Some((fields, has_unknown)) = list.next_element_seed(Members(self.names))? {
-            if has_unknown || objects.len() == self.len_max {
-                return Err(A::Error::custom("an unknown field, or too many objects"));
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
+        let ObjectList { objects, len_max, new, add } = self;
+        for count in 1..=len_max {
+            let field = |name: &str, value| {
+                if objects.len() < count {
+                    objects.push(new());
+                }
+                objects.last_mut().is_some_and(|object| add(object, name, value)).then_some(()).ok_or("")
+            };
+            match list.next_element_seed(EachField(field))? {
+                None => break,
+                Some(()) if objects.len() < count => return Err(A::Error::custom("an empty object")),
+                Some(()) => {}
             }
-            objects.push(fields);
         }
-        Ok(objects)
-    }
-}
-
-/// Calls `visit` with the name and the JSON text of each field of an object, up to its first syntax error.
-pub(crate) fn for_each(object: &str, visit: impl FnMut(&str, &str)) {
-    if object.starts_with('{') {
-        _ = serde_json::Deserializer::from_str(object).deserialize_map(EachMember(visit));
-    }
-}
-
-struct EachMember<F>(F);
-
-impl<'de, F: FnMut(&str, &str)> Visitor<'de> for EachMember<F> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(mut self, mut object: A) -> Result<(), A::Error> {
-        while let Some((Text(name), value)) = object.next_entry::<Text<'de>, &RawValue>()? {
-            self.0(&name, value.get());
-        }
+        // The deserializer refuses a list with elements that are left unread.
         Ok(())
     }
 }
 
 /// Allocates only for a string with escapes.
 #[derive(serde::Deserialize)]
-struct Text<'j>(#[serde(borrow)] std::borrow::Cow<'j, str>);
+struct Text<'j>(#[serde(borrow)] Cow<'j, str>);
 
 /// Calls `accepts` with each element of a list of strings, until it returns false. Returns whether it has accepted all.
 pub(crate) fn all_strings(list: &str, accepts: impl FnMut(&str) -> bool) -> bool {
@@ -208,90 +254,20 @@ impl<'de, F: FnMut(&str) -> bool> Visitor<'de> for AllStrings<F> {
     }
 }
 
-/// Like [`read`], for the fields of a form, or the parameters of a query.
-pub(crate) fn of_fields<const N: usize>(
-    fields: Query<'_>,
-    names: [&'static str; N],
-) -> Result<[Option<String>; N], BodyFault> {
-    if fields.raw().bytes().filter(|&b| b == b'&').count() >= QUERY_PARAMETERS_MAX {
-        return Err(BodyFault::TooManyFields);
-    }
-    let mut values = [const { None }; N];
-    for (field, value) in fields.pairs().filter(|(_, value)| !value.is_empty()) {
-        if let Some(index) = position_of_name(&names, &field)
-            && let Some((name, place)) = names.get(index).zip(values.get_mut(index))
-            && place.replace(value.into_owned()).is_some()
-        {
-            return Err(BodyFault::Twice(name));
-        }
-    }
-    Ok(values)
-}
-
-/// A visitor that collects the named fields of an object.
-struct Members<'n, const N: usize>(&'n [&'static str; N]);
-
-impl<'de, const N: usize> DeserializeSeed<'de> for Members<'_, N> {
-    type Value = ([Option<&'de RawValue>; N], bool);
-
-    fn deserialize<D: Deserializer<'de>>(self, object: D) -> Result<Self::Value, D::Error> {
-        object.deserialize_map(self)
-    }
-}
-
-impl<'de, const N: usize> Visitor<'de> for Members<'_, N> {
-    type Value = ([Option<&'de RawValue>; N], bool);
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
-        let (mut values, mut has_unknown) = ([const { None }; N], false);
-        while let Some(index) = object.next_key_seed(FieldIndex(self.0))? {
-            let place = index.and_then(|index| Some((self.0.get(index)?, values.get_mut(index)?)));
-            let Some((name, value)) = place else {
-                object.next_value::<IgnoredAny>()?;
-                has_unknown = true;
-                continue;
-            };
-            if value.is_some() {
-                return Err(A::Error::custom(format_args!("the field \"{name}\" appears more than once")));
-            }
-            *value = Some(object.next_value()?);
-        }
-        Ok((values, has_unknown))
+/// Returns the content of a string. Returns `None` for any other value, and for invalid Unicode.
+#[inline]
+pub(crate) fn string(json: &RawValue) -> Option<Cow<'_, str>> {
+    // It is valid JSON, so a string without escapes is the text between its quotes.
+    match json.get().strip_prefix('"')?.strip_suffix('"')? {
+        text if memchr::memchr(b'\\', text.as_bytes()).is_none() => Some(Cow::Borrowed(text)),
+        _ => serde_json::from_str(json.get()).ok().map(Cow::Owned),
     }
 }
 
 /// Returns the content of a string, or the JSON text of any other value. Returns `None` for `null` and for an empty string.
-fn text_of(json: &str) -> Option<String> {
-    let text = if json.starts_with('"') { serde_json::from_str(json).ok() } else { None };
-    let text = text.unwrap_or_else(|| json.to_owned());
-    (!text.is_empty() && json != "null").then_some(text)
-}
-
-/// Reads a field's name, and returns its index among the wanted names.
-struct FieldIndex<'n>(&'n [&'static str]);
-
-impl<'de> DeserializeSeed<'de> for FieldIndex<'_> {
-    type Value = Option<usize>;
-
-    fn deserialize<D: Deserializer<'de>>(self, name: D) -> Result<Self::Value, D::Error> {
-        name.deserialize_str(self)
-    }
-}
-
-impl Visitor<'_> for FieldIndex<'_> {
-    type Value = Option<usize>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a name")
-    }
-
-    fn visit_str<E: Error>(self, name: &str) -> Result<Self::Value, E> {
-        Ok(position_of_name(self.0, name))
-    }
+fn text_of(json: &RawValue) -> Option<String> {
+    let text = string(json).unwrap_or(Cow::Borrowed(json.get()));
+    (!text.is_empty() && json.get() != "null").then(|| text.into_owned())
 }
 
 #[cfg(test)]

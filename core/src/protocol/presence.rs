@@ -12,6 +12,7 @@ use super::io::Io;
 use super::parked::ParkedRequests;
 use super::request::{HttpRequest, authenticate, shutting_down};
 use crate::api::operator::row_limit;
+use crate::api::options::opt;
 use crate::api::problem::Problem;
 use crate::api::{RETRY_AFTER, Response, feed};
 use crate::auth::grant::Intent;
@@ -68,6 +69,7 @@ impl PresenceApi {
         let channel = grant.channel();
         let has_occupancy =
             |channel: &Channel| channel.feed.as_ref().is_some_and(|feed| feed.events.follows_subscribers());
+        let after = opt::AFTER.in_query(request.query()).string()?;
         let after_row = match list {
             List::Users if io.broker.catalogue().is(channel, |channel| channel.presence) => None,
             List::Users => return Err(Problem::needs_presence()),
@@ -80,10 +82,7 @@ impl PresenceApi {
         io.broker.watch_token(&mut io.cx, request.conn(), &grant);
         io.broker.begin_presence_query(&mut io.cx, tag.key, &grant, request.from);
         match list {
-            List::Users => {
-                let after = request.query().first("after").map(|user| user.into_owned());
-                io.broker.query_presence(&mut io.cx, tag, &grant, after, limit)
-            }
+            List::Users => io.broker.query_presence(&mut io.cx, tag, &grant, after, limit),
             List::Occupancy => io.broker.query_occupancy(&mut io.cx, tag, &grant, after_row, limit),
         }
         Ok(())

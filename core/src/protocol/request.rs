@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::io::Io;
 use crate::api;
 use crate::api::RETRY_AFTER;
+use crate::api::options::{opt, tables};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::auth::admission::Credentials;
@@ -134,7 +135,8 @@ impl<'r> HttpRequest<'r> {
     /// Reads the options of a request for a subscription. An invalid `since` is ignored on a channel without a history,
     /// unless `is_strict` is set.
     pub(super) fn subscription(&self, io: &Io, grant: Grant, is_strict: bool) -> Result<Subscribe, Problem> {
-        let [echo, pull] = api::switches(self.query(), ["echo", "pull"])?;
+        let given = tables::SOCKET.read_query(self.query());
+        let (echo, pull) = (given.get(&opt::ECHO).switch()?, given.get(&opt::PULL).switch()?);
         let has_history = channel(io.broker, grant.channel())?.history.is_some();
         let since = if has_history || is_strict { self.since(io)? } else { None };
         let (echo, pull, since) = (echo.unwrap_or(true), pull.unwrap_or(true), since.unwrap_or(Since::Now));
@@ -193,7 +195,7 @@ pub(super) fn refuse_queue(broker: &Broker, id: ChannelId) -> Result<(), Problem
 
 /// Checks the option `at`.
 pub(super) fn check_due_time(broker: &Broker, time: u64) -> Result<(), Problem> {
-    api::wait::check_time(time, broker.millis())
+    api::options::task::check_time(time, broker.millis())
 }
 
 pub(super) fn require_manager(grant: &Grant, what: &str) -> Result<(), Problem> {

@@ -30,7 +30,7 @@ use crate::api::problem::Problem;
 use crate::api::queue::QueueCall;
 use crate::api::route::{ChannelCall, Route};
 use crate::api::routes::{Checks, Needs, split_channel};
-use crate::api::{Cors, Response, StreamOptions, StreamTiming, Warnings};
+use crate::api::{Cors, Response, StreamOptions, StreamTiming};
 use crate::auth::admission::{Credentials, client_address};
 use crate::auth::grant::{Denied, Intent};
 use crate::base::id::{ChannelId, ConnId};
@@ -427,11 +427,8 @@ impl Adapters {
         if checks.needs == Needs::Operator {
             require_api_token(config, request)?;
         }
-        if matches!(route, Route::Channel(_, ChannelCall::Publish | ChannelCall::Close)) {
-            api::request_warnings::check_publish(request.query(), &head.headers)?;
-        } else {
-            api::filters::check(&route, request.query(), body)?;
-            io.transport.response_options().set_warnings(conn, Warnings::of_route(&route, request.query(), body)?);
+        if let Some(table) = api::route_options::of_route(&route, || accepted_stream(head).is_some()) {
+            io.transport.response_options().set_warnings(conn, table.check(request.query(), &head.headers, body)?);
         }
         if lacks_lease {
             return self.refuse_without_lease(io, stream, checks.needs);
@@ -571,11 +568,7 @@ impl Adapters {
             ChannelCall::Connect => self.connect(io, request, id)?,
             ChannelCall::Events => return self.read(io, request, id, Some(Format::Events)),
             ChannelCall::Stream => return self.read(io, request, id, Some(Format::Ndjson)),
-            ChannelCall::Read => {
-                let formats = [("text/event-stream", Format::Events), ("application/x-ndjson", Format::Ndjson)];
-                let accepted = formats.into_iter().find(|(media_type, _)| api::accepts(request.head, media_type));
-                return self.read(io, request, id, accepted.map(|(_, format)| format));
-            }
+            ChannelCall::Read => return self.read(io, request, id, accepted_stream(request.head)),
             ChannelCall::Publish | ChannelCall::Close => {
                 return self.publishers.publish(io, request, id, matches!(call, ChannelCall::Close));
             }
@@ -628,8 +621,6 @@ impl Adapters {
                 "An echo channel returns each message only to its publisher. Use a WebSocket or POST.",
             ));
         }
-        let check = if format.is_some() { Warnings::of_stream } else { Warnings::of_poll };
-        io.transport.response_options().set_warnings(request.conn(), check(request.query())?);
         match format {
             Some(format) => self.streams.subscribe(io, request, grant, format),
             None => {
@@ -639,4 +630,10 @@ impl Adapters {
             }
         }
     }
+}
+
+/// The format in which `Accept` asks for a stream instead of a poll.
+fn accepted_stream(head: &RequestHead) -> Option<Format> {
+    let formats = [("text/event-stream", Format::Events), ("application/x-ndjson", Format::Ndjson)];
+    formats.into_iter().find(|(media_type, _)| api::accepts(head, media_type)).map(|(_, format)| format)
 }

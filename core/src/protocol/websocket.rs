@@ -79,6 +79,7 @@ impl WebSockets {
         let mut head = BytesMut::new();
         handshake::encode_response(&mut head, &accept, protocol.as_deref(), deflate, admitted.client());
         io.transport.date().add_to_head(&mut head);
+        io.transport.response_options().add_warnings_to_head(conn, &mut head);
         if permissions != Permissions::ALL {
             add_headers(&mut head, &format!("WRS-May: {}", permissions.words().join(", ")));
         }

@@ -6,7 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::{StreamTiming, Warnings, grpc};
+use bytes::BytesMut;
+
+use crate::api::{StreamTiming, WARNING_HEADER, Warnings, grpc};
 use crate::base::id::ConnId;
 
 /// How a response is written for a client that does not speak the REST API.
@@ -46,6 +48,14 @@ impl ResponseOptions {
 
     pub(crate) fn take_warnings(&mut self, conn: ConnId) -> Warnings {
         self.entries.get_mut(&conn).map(|entry| std::mem::take(&mut entry.warnings)).unwrap_or_default()
+    }
+
+    /// Moves the warnings into the complete head of a 101 response.
+    pub(crate) fn add_warnings_to_head(&mut self, conn: ConnId, head: &mut BytesMut) {
+        for warning in self.remove(conn).iter().flat_map(|entry| entry.warnings.headers()) {
+            head.truncate(head.len().saturating_sub("\r\n".len()));
+            head.extend_from_slice(format!("{WARNING_HEADER}: {warning}\r\n\r\n").as_bytes());
+        }
     }
 
     pub(crate) fn set_timing(&mut self, conn: ConnId, timing: StreamTiming) {

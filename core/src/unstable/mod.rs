@@ -65,6 +65,13 @@ pub mod link {
     }
 }
 
+/// The options of requests, which a test compares with the API reference.
+pub mod options {
+    pub use crate::api::options::tables::{BATCH_BODY, BATCH_ENTRY};
+    pub use crate::api::options::{Bounds, Kind, Opt, Place, Table};
+    pub use crate::api::route_options::options_of;
+}
+
 pub mod patterns {
     use crate::auth::channel_pattern::ChannelPattern;
     use crate::auth::pattern_set;
@@ -146,7 +153,7 @@ pub mod settings {
 }
 
 pub mod time {
-    pub use crate::base::time::{earlier, rfc_3339};
+    pub use crate::base::time::{earlier, parse_due, rfc_3339};
 }
 
 pub use crate::effect::StorageInput;

@@ -5,4 +5,5 @@ mod docs;
 mod layers;
 mod manual;
 mod openapi;
+mod options;
 mod quotas;

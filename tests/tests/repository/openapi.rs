@@ -15,6 +15,10 @@ use wrs_tests::kit::node::{Node, START};
 
 use crate::manual::served;
 
+pub(super) fn document() -> String {
+    served(Page::OpenApi)
+}
+
 fn components() -> Value {
     serde_json::from_str::<Value>(&served(Page::OpenApi)).unwrap()["components"].take()
 }

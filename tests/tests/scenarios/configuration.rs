@@ -431,6 +431,8 @@ fn commands_control_a_queue() {
             run(&format!("pub jobs:a {task} --key {task} --group g --replace --delay 1h")).unwrap();
         }
         assert!(run("pub jobs:a one two --key k").unwrap_err().contains("one message"));
+        let late = project.run(&server, &["pub", "jobs:a", "one", "--at", "2020-01-01 00:00:00 08:00"]);
+        assert!(late.unwrap_err().contains("RFC 3339"));
         assert!(run("pub jobs:a one --replace").unwrap_err().contains("--group"));
         let listed = run("tasks list jobs:a --state delayed").unwrap();
         assert!(listed.ends_with("\tnew"), "{listed}");

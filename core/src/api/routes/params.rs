@@ -2,7 +2,7 @@
 
 use crate::api::inspection::after_name;
 use crate::api::operator::OperatorCall;
-use crate::api::parameters::{switch, whole};
+use crate::api::options::opt;
 use crate::api::problem::Problem;
 use crate::api::queue::{QueueAction, QueueCall};
 use crate::api::route::{ChannelCall, Route};
@@ -95,10 +95,10 @@ impl<'p> Params<'p> {
         let query = self.target.query();
         let invalid = || Problem::bad_request("The parameter \"after\" must be a channel id.");
         let is_name = after_name(query)?.is_some();
-        let after = query.first("after").filter(|text| !text.is_empty() && !is_name);
+        let after = opt::AFTER.in_query(query).text()?.filter(|_| !is_name);
         let after = after.map(|text| ChannelId::parse(&text, self.id_length).ok_or_else(invalid)).transpose()?;
         // A limit that does not fit means all channels.
-        let limit = whole(query, "limit")?.map(|limit| u32::try_from(limit).unwrap_or(u32::MAX));
+        let limit = opt::CHANNEL_LIMIT.in_query(query).number()?.map(|limit| u32::try_from(limit).unwrap_or(u32::MAX));
         Ok(Route::ListChannels { after, limit })
     }
 
@@ -121,7 +121,7 @@ impl<'p> Params<'p> {
     pub(super) fn join(&self) -> Parsed<'p> {
         let invalid = || Problem::bad_request("The address to join must have the form host:port.");
         let address = NodeAddress::parse(self.first()).ok_or_else(invalid)?;
-        Ok(Route::Join { address, force: switch(self.target.query(), "force")?.unwrap_or(false) })
+        Ok(Route::Join { address, force: opt::FORCE.in_query(self.target.query()).is_on()? })
     }
 
     pub(super) fn remove_node(&self) -> Parsed<'p> {

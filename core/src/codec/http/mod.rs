@@ -26,7 +26,7 @@ pub use head::{Head, HeadScan};
 pub(crate) use response::{BodyStream, CONTINUE, LAST_CHUNK, ResponseHead, put_chunk};
 pub(crate) use response::{decimal_len, put_decimal};
 pub use target::Query;
-pub(crate) use target::Target;
+pub(crate) use target::{Target, decode_parameter};
 
 use http::StatusCode;
 

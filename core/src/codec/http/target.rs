@@ -172,15 +172,11 @@ impl<'a> Query<'a> {
 
     /// All parameters in the order sent, at most `QUERY_PARAMETERS_MAX`.
     pub fn pairs(self) -> impl Iterator<Item = (Cow<'a, str>, Cow<'a, str>)> {
-        self.raw_pairs().map(|(name, value)| (decode_parameter(name), decode_parameter(value)))
+        self.encoded_pairs().map(|(name, value)| (decode_parameter(name), decode_parameter(value)))
     }
 
-    /// The names of all parameters.
-    pub(crate) fn names(self) -> impl Iterator<Item = Cow<'a, str>> {
-        self.raw_pairs().map(|(name, _)| decode_parameter(name))
-    }
-
-    fn raw_pairs(self) -> impl Iterator<Item = (&'a str, &'a str)> {
+    /// The same without decoding.
+    pub(crate) fn encoded_pairs(self) -> impl Iterator<Item = (&'a str, &'a str)> {
         let pairs = split(self.0, b'&').filter(|pair| !pair.is_empty()).take(QUERY_PARAMETERS_MAX);
         pairs.map(|pair| split_once(pair, b'=').unwrap_or((pair, "")))
     }
@@ -188,8 +184,16 @@ impl<'a> Query<'a> {
     /// All values of a parameter, whose name is matched with `is_same_name`. A request may present several tokens, of which one
     /// must be valid.
     pub fn all<'n>(self, name: &'n str) -> impl Iterator<Item = Cow<'a, str>> + use<'a, 'n> {
-        let named = self.raw_pairs().filter(move |(key, _)| is_same_name(&decode_parameter(key), name));
-        named.map(|(_, value)| decode_parameter(value))
+        self.all_encoded(name).map(decode_parameter)
+    }
+
+    fn all_encoded<'n>(self, name: &'n str) -> impl Iterator<Item = &'a str> + use<'a, 'n> {
+        self.encoded_pairs().filter(move |(key, _)| is_same_name(&decode_parameter(key), name)).map(|(_, value)| value)
+    }
+
+    /// The first value of one name, without decoding.
+    pub(crate) fn first_encoded(self, name: &str) -> Option<&'a str> {
+        self.all_encoded(name).next()
     }
 
     /// The first value of one name.
@@ -198,7 +202,8 @@ impl<'a> Query<'a> {
     }
 }
 
-fn decode_parameter(text: &str) -> Cow<'_, str> {
+/// Decodes a name or a value of a [`Query`].
+pub(crate) fn decode_parameter(text: &str) -> Cow<'_, str> {
     if b"%+".iter().all(|special| position(text.as_bytes(), *special).is_none()) {
         return Cow::Borrowed(text);
     }

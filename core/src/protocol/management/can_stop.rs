@@ -7,6 +7,7 @@ use ::http::StatusCode;
 use super::cluster::{no_node, parse_node};
 use super::{Management, Pending};
 use crate::api::Response;
+use crate::api::options::opt;
 use crate::api::problem::Problem;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::NodeId;
@@ -119,11 +120,14 @@ impl Management {
         query: Query<'_>,
     ) -> Result<(), Problem> {
         // A misspelled parameter must not turn the question into one about this node.
-        if query.pairs().any(|(name, _)| !["node", "token", "auth"].iter().any(|known| is_same_name(&name, known))) {
+        if query
+            .pairs()
+            .any(|(name, _)| ![opt::NODES.name, "token", "auth"].iter().any(|known| is_same_name(&name, known)))
+        {
             return Err(Problem::bad_request("Name the nodes with node=ID, once for each."));
         }
         let (members, mut nodes) = (io.broker.members(), BTreeSet::new());
-        for ids in query.all("node") {
+        for ids in query.all(opt::NODES.name) {
             for id in ids.split(',') {
                 nodes.insert(parse_node(id).and_then(|node| members.get(node).map(|_| node).ok_or_else(no_node))?);
             }

@@ -3,8 +3,9 @@
 use ::http::StatusCode;
 
 use super::{Management, Pending};
-use crate::api::problem::Problem;
-use crate::api::{self, RETRY_AFTER, Response};
+use crate::api::options::opt;
+use crate::api::problem::{Problem, malformed};
+use crate::api::{RETRY_AFTER, Response};
 use crate::broker::bus::outcomes::DeleteError;
 use crate::broker::channels::delete::Deletion;
 use crate::model::catalogue::Outcome;
@@ -21,7 +22,12 @@ impl Management {
         request: &HttpRequest,
         channel: ChannelRef,
     ) -> Result<(), Problem> {
-        api::filters::check_everywhere(request.query())?;
+        if opt::EVERYWHERE.in_query(request.query()).switch()? == Some(false) {
+            return Err(malformed(
+                "The parameter \"everywhere\" cannot be false, because a deletion erases the channel on all relays. Remove the \
+                 parameter to erase it. A relay drops its own entry of an unused channel by itself. Nothing was changed.",
+            ));
+        }
         check_disk(io.broker)?;
         let token_error = require_api_token(io.cx.config, request).err();
         let deletion = Deletion { channel, has_api_token: token_error.is_none() };

@@ -6,6 +6,7 @@ use super::{Management, Pending};
 use crate::api::Response;
 use crate::api::inspection::wants_differing;
 use crate::api::operator::row_limit;
+use crate::api::options::opt;
 use crate::api::problem::Problem;
 use crate::base::boxed_map::BoxedMap;
 use crate::codec::http::Query;
@@ -67,7 +68,10 @@ impl Management {
         query: Query<'_>,
     ) -> Result<Option<Response>, Problem> {
         // A name has no spaces, so a space is a `+` that was not encoded.
-        let page = Page { limit: row_limit(query)?, after: query.first("after").unwrap_or_default().replace(' ', "+") };
+        let page = Page {
+            limit: row_limit(query)?,
+            after: opt::AFTER.in_query(query).text()?.unwrap_or_default().replace(' ', "+"),
+        };
         if !wants_differing(query)? {
             return Ok(Some(page.response(io, None)));
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::{Management, Pending};
 use crate::api::create::check_content_type;
 use crate::api::operator::row_limit;
+use crate::api::options::opt;
 use crate::api::problem::Problem;
 use crate::api::revocations::{RevocationCall, RevocationList, RevocationRow, RevokeUser, lifted_user};
 use crate::api::{RETRY_AFTER, Response};
@@ -40,7 +41,7 @@ fn not_revoked() -> Problem {
 }
 
 fn list(io: &Io, request: &HttpRequest) -> Result<Response, Problem> {
-    let (limit, after) = (row_limit(request.query())?, request.query().first("after"));
+    let (limit, after) = (row_limit(request.query())?, opt::AFTER.in_query(request.query()).text()?);
     let Current { millis, catalogue, engine, .. } = io.broker.current();
     if engine.is_loading() {
         return Err(Problem::revocations_unknown());

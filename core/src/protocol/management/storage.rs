@@ -8,7 +8,7 @@ use wrs_storage::protocol::Health;
 
 use super::{ID, Management, Pending};
 use crate::api::Response;
-use crate::api::parameters::switch;
+use crate::api::options::opt;
 use crate::api::problem::Problem;
 use crate::base::id::NodeSession;
 use crate::base::time::Time;
@@ -129,7 +129,7 @@ impl Management {
         stream: StreamId,
         query: Query<'_>,
     ) -> Result<(), Problem> {
-        let discards_data = switch(query, "discardData")?.unwrap_or(false);
+        let discards_data = opt::DISCARD_DATA.in_query(query).is_on()?;
         self.start_recovery(io, stream, RecoveryRequest { discards_data, deadline: io.cx.now + SERVING_TIMEOUT });
         Ok(())
     }

@@ -5,10 +5,11 @@ use bytes::Bytes;
 use super::handshake::Requested;
 use super::session::TransportKind;
 use super::{Multiplex, formats, query};
+use crate::api::Response;
 use crate::api::message_key::KeyParameters;
+use crate::api::options::opt;
 use crate::api::problem::{Problem, malformed};
 use crate::api::route::Multiplexed;
-use crate::api::{self, Response};
 use crate::codec::handshake;
 use crate::protocol::admission::Handshake;
 use crate::protocol::io::Io;
@@ -40,8 +41,8 @@ impl Multiplex {
             }
             (false, _) => (None, STREAM_CHANNELS_MAX.min(self.subscriptions_max)),
         };
-        let [heartbeat_events, is_partial] =
-            api::switches(request.query(), ["beat", "partial"])?.map(|on| on == Some(true));
+        let heartbeat_events = opt::BEAT.in_query(request.query()).is_on()?;
+        let is_partial = opt::PARTIAL.in_query(request.query()).is_on()?;
         let wants_strict_keys = KeyParameters::read(request.query())?.is_strict;
         let channels = query::read(request.head, config, limit, wall_clock(io))?;
         // Like a WebSocket, an authenticated stream needs no channel: it reports the user, and ends when the token does.

@@ -11,7 +11,6 @@ use ::http::{Method, StatusCode};
 use super::event::Event;
 use super::operation::{ChannelAction, ChannelOperation, Invalid, Operation, Parsed, Reply};
 use super::session::{Attempt, MayWait, Session, Stage};
-use super::unknown_fields::WARNINGS_MAX;
 use crate::api;
 use crate::api::problem::{Problem, malformed};
 use crate::auth::admission::TokenHash;
@@ -33,6 +32,9 @@ use crate::users::Access;
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a `subscribe` may wait in the shard's task queue. It is long, because a refused client would only retry and wait again.
 const TURN_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The most warnings on one connection. Otherwise a client that repeats its mistake would get a warning for every frame.
+const WARNINGS_MAX: u8 = 8;
 
 /// The work of one delivery, in the unit of an `Allowance`.
 const DELIVERY_COST: usize = 64;

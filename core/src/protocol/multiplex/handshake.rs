@@ -118,6 +118,7 @@ impl Session<'_, '_> {
         // Nothing is compressed, because subscribers could not share the result.
         handshake::encode_response(&mut head, accept, protocol, None, self.client.info.sender.client);
         self.io.transport.date().add_to_head(&mut head);
+        self.io.transport.response_options().add_warnings_to_head(conn, &mut head);
         self.io.conns().send(conn, head.freeze());
         let is_anonymous = !self.client.is_accepted;
         let options = ClientOptions { heartbeat_events, sends_documents: true, is_anonymous, ..Default::default() };

@@ -35,7 +35,6 @@ mod stream;
 mod subscribe;
 mod subscriptions;
 mod token;
-mod unknown_fields;
 mod unsent;
 mod wildcard_state;
 mod wildcards;

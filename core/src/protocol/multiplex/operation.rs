@@ -1,14 +1,14 @@
 //! Parses the operations that a client sends on `/connect`.
 
-use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::unknown_fields;
-use crate::api::json_message::{Defaults, JsonMessage, MessageFields, present, str_field, string_field};
+use crate::api::json_message::{Defaults, JsonMessage, str_field};
+use crate::api::options::{Given, Judge, Opt, opt, tables};
 use crate::api::presence_state::read_value;
 use crate::api::problem::{Problem, malformed};
 use crate::base::cursor::Since;
 use crate::base::text::shorten;
+use crate::codec::members::{self, BodyFault};
 use crate::model::name::ChannelRef;
 use crate::model::presence_state::StateValue;
 use crate::settings::Config;
@@ -116,66 +116,30 @@ impl From<Problem> for Box<Invalid> {
     }
 }
 
-/// Fields are read in a second step, so that an error can name the operation's `id`. `OPERATION_FIELDS` lists their names.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Fields<'a> {
-    #[serde(borrow)]
-    op: Option<&'a RawValue>,
-    id: Option<&'a RawValue>,
-    channel: Option<&'a RawValue>,
-    token: Option<&'a RawValue>,
-    since: Option<&'a RawValue>,
-    echo: Option<&'a RawValue>,
-    pull: Option<&'a RawValue>,
-    #[serde(default, deserialize_with = "present")]
-    data: Option<&'a RawValue>,
-    #[serde(rename = "type")]
-    kind: Option<&'a RawValue>,
-    name: Option<&'a RawValue>,
-    key: Option<&'a RawValue>,
-    delay: Option<&'a RawValue>,
-    group: Option<&'a RawValue>,
-    pipeline: Option<&'a RawValue>,
-    state: Option<&'a RawValue>,
-    resent: Option<&'a RawValue>,
-    replace: Option<&'a RawValue>,
-    at: Option<&'a RawValue>,
-}
-
 /// Parses a text frame. `now` is the time since the Unix epoch.
 pub(super) fn parse(text: &[u8], config: &Config, now: Duration) -> Parsed {
-    // Serde would also read a struct from an array.
-    if !text.trim_ascii_start().starts_with(b"{") {
-        return Err(malformed("Each frame must be one JSON object, such as {\"op\":\"ping\",\"id\":1}.").into());
+    let text = std::str::from_utf8(text.trim_ascii_start()).map_err(|error| not_json(&error))?;
+    // The hints depend on the field `op`, which may come last. So an unknown field is judged for both kinds of operation.
+    let (mut given, mut judges) = (Given::new(&tables::OPERATION), None);
+    let new_judges = || Box::new([&tables::SUBSCRIBE_OPERATION, &tables::OPERATION].map(|table| Judge::new(table, "")));
+    let read = given.add_message(text, &mut |name, written| {
+        judges.get_or_insert_with(new_judges).iter_mut().for_each(|judge| judge.note(name, written));
+    });
+    read.map_err(|fault| match fault {
+        BodyFault::Malformed(why) => not_json(&why),
+        BodyFault::Unquoted if text.starts_with('{') => not_json(&"its names and strings need double quotes"),
+        _ => malformed("Each frame must be one JSON object, such as {\"op\":\"ping\",\"id\":1}."),
+    })?;
+    let fields = Fields(&given);
+    match judges {
+        None => fields.parse(config, now),
+        Some(judges) => fields.parse_judged(*judges, config, now),
     }
-    // Given bytes, Serde would validate the UTF-8 of each name and value separately.
-    let parsed = std::str::from_utf8(text).map_or_else(|_| serde_json::from_slice(text), serde_json::from_str);
-    let fields: Fields = match parsed {
-        Ok(fields) => fields,
-        Err(error) => return parse_refused(text, error, config, now),
-    };
-    let id = fields.id.map(check_id).transpose()?;
-    fields.operation(id.map(ToOwned::to_owned), config, now).map_err(|problem| fields.invalid(problem))
 }
 
-/// Parses a frame that is invalid JSON, repeats a field, or has unknown fields.
 #[cold]
-fn parse_refused(text: &[u8], error: serde_json::Error, config: &Config, now: Duration) -> Parsed {
-    let error = match serde_json::from_slice::<&RawValue>(text) {
-        Ok(object) => match unknown_fields::remove(object.get()) {
-            Some((known, Ok(warnings))) => {
-                return Ok(Operation::WithWarnings(Box::new((warnings, parse(known.as_bytes(), config, now)))));
-            }
-            Some((known, Err(problem))) => match serde_json::from_str::<Fields>(&known) {
-                Ok(fields) => return Err(fields.invalid(problem)),
-                Err(repeated) => repeated,
-            },
-            None => error,
-        },
-        Err(syntax) => syntax,
-    };
-    Err(malformed(format!("The frame is not valid JSON: {error}.")).into())
+fn not_json(why: &dyn std::fmt::Display) -> Problem {
+    malformed(format!("The frame is not valid JSON: {why}."))
 }
 
 /// A channel that a client has written, as it is repeated in an error.
@@ -186,23 +150,13 @@ pub(super) fn echo_channel(text: &str) -> String {
 
 fn check_id(id: &RawValue) -> Result<&RawValue, Problem> {
     let is_valid = match id.get().as_bytes() {
-        [b'"', ..] => str_field("id", Some(id)).ok().flatten().is_some_and(|id| id.len() <= ID_BYTES_MAX),
+        [b'"', ..] => members::string(id).is_some_and(|id| id.len() <= ID_BYTES_MAX),
         number @ [b'-' | b'0'..=b'9', ..] => number.len() <= ID_BYTES_MAX,
         _ => false,
     };
     let invalid =
         || malformed(format!("The field \"id\" must be a number or a string of at most {ID_BYTES_MAX} bytes."));
     is_valid.then_some(id).ok_or_else(invalid)
-}
-
-fn required<'a>(name: &str, value: Option<&'a RawValue>) -> Result<Cow<'a, str>, Problem> {
-    str_field(name, value)?.ok_or_else(|| malformed(format!("The field \"{name}\" is required.")))
-}
-
-/// Reads a boolean field that defaults to true.
-fn switch(name: &str, value: Option<&RawValue>) -> Result<bool, Problem> {
-    let read = value.map_or(Ok(true), |value| serde_json::from_str(value.get()));
-    read.map_err(|_| malformed(format!("The field \"{name}\" must be true or false.")))
 }
 
 /// Parses one position. An empty text means `now`.
@@ -213,64 +167,88 @@ pub(super) fn parse_since(text: &str, now: Duration) -> Result<Since, Problem> {
     Since::parse_at(text, now).map_err(|allowed| malformed(format!("\"since\" must be {allowed}.")))
 }
 
-impl Fields<'_> {
-    fn invalid(&self, problem: Problem) -> Box<Invalid> {
-        let id = self.id.and_then(|id| check_id(id).ok()).map(ToOwned::to_owned);
-        let channel = string_field("channel", self.channel).ok().flatten();
+/// The fields of a frame as they were written. They are checked in a second step, so that an error can name the operation's `id`.
+#[derive(Clone, Copy)]
+struct Fields<'g, 'a>(&'g Given<'a>);
+
+impl<'a> Fields<'_, 'a> {
+    #[inline]
+    fn parse(self, config: &Config, now: Duration) -> Parsed {
+        let id = self.0.json(&opt::ID).map(check_id).transpose()?;
+        self.operation(id.map(ToOwned::to_owned), config, now).map_err(|problem| self.invalid(problem))
+    }
+
+    /// Parses a frame that has unknown fields.
+    #[cold]
+    fn parse_judged(self, [of_subscribe, of_other]: [Judge; 2], config: &Config, now: Duration) -> Parsed {
+        let judge = if self.required(&opt::OP).is_ok_and(|op| op == "subscribe") { of_subscribe } else { of_other };
+        let warnings = judge.finish().map_err(|problem| self.invalid(problem))?;
+        Ok(Operation::WithWarnings(Box::new((warnings.into_sentences(), self.parse(config, now)))))
+    }
+
+    fn invalid(self, problem: Problem) -> Box<Invalid> {
+        let id = self.0.json(&opt::ID).and_then(|id| check_id(id).ok()).map(ToOwned::to_owned);
+        let channel = str_field(self.0, &opt::CHANNEL).ok().flatten();
         Box::new(Invalid { id, channel: channel.map(|channel| echo_channel(&channel)), problem })
     }
 
-    fn operation(&self, id: OperationId, config: &Config, now: Duration) -> Result<Operation, Problem> {
-        let action = match &*required("op", self.op)? {
+    #[inline]
+    fn required(self, option: &Opt) -> Result<Cow<'a, str>, Problem> {
+        str_field(self.0, option)?.ok_or_else(|| malformed(format!("The field \"{}\" is required.", option.name)))
+    }
+
+    /// Reads a boolean that defaults to true.
+    fn switch(self, option: &Opt) -> Result<bool, Problem> {
+        let read = self.0.json(option).map_or(Ok(true), |value| serde_json::from_str(value.get()));
+        read.map_err(|_| malformed(format!("The field \"{}\" must be true or false.", option.name)))
+    }
+
+    fn operation(self, id: OperationId, config: &Config, now: Duration) -> Result<Operation, Problem> {
+        let given = self.0;
+        let action = match &*self.required(&opt::OP)? {
             "ping" => return Ok(Operation::Ping(id)),
-            "token" => return Ok(Operation::Token(id, required("token", self.token)?.into_owned())),
+            "token" => return Ok(Operation::Token(id, self.required(&opt::TOKEN)?.into_owned())),
             "subscribe" => ChannelAction::Subscribe(Options {
                 since: self.since(now)?,
-                echo: switch("echo", self.echo)?,
-                pull: switch("pull", self.pull)?,
+                echo: self.switch(&opt::ECHO)?,
+                pull: self.switch(&opt::PULL)?,
                 omits_namespace: false,
             }),
             "unsubscribe" => ChannelAction::Unsubscribe,
-            "state" => ChannelAction::State(read_value(self.state)?),
-            "publish" => {
-                let Fields { data, kind, name, key, resent, delay, at, group, replace, .. } = *self;
-                ChannelAction::Publish(JsonMessage::parse(
-                    MessageFields { data, kind, name, key, resent, delay, at, group, replace },
-                    Defaults::default(),
-                    config,
-                )?)
-            }
+            "state" => ChannelAction::State(read_value(given.json(&opt::PRESENCE_STATE))?),
+            "publish" => ChannelAction::Publish(JsonMessage::parse(given, Defaults::default(), config)?),
             _ => {
                 return Err(malformed(
                     "The field \"op\" must be subscribe, unsubscribe, publish, state, token or ping.",
                 ));
             }
         };
-        let channel = required("channel", self.channel)?;
+        let channel = self.required(&opt::CHANNEL)?;
         let channel = match action {
             ChannelAction::Subscribe(_) | ChannelAction::Unsubscribe => {
                 ChannelRef::parse_wildcard(&channel, config.id_length)?
             }
             _ => super::parse_channel(&channel, config)?,
         };
-        let token = string_field("token", self.token)?;
-        let pipeline = self.pipeline.map(|number| serde_json::from_str(number.get())).transpose();
+        let token = str_field(given, &opt::TOKEN)?.map(Cow::into_owned);
+        let pipeline = given.json(&opt::PIPELINE).map(|number| serde_json::from_str(number.get())).transpose();
         let pipeline =
             pipeline.map_err(|_| malformed("The field \"pipeline\" must be a number from 1 to 4294967295."))?;
         let operation = ChannelOperation { reply: Reply::Frame(id), channel, is_by_id: false, token, pipeline, action };
         // `subscribe` ignores a state that cannot be set.
-        let state = self.state.filter(|_| matches!(operation.action, ChannelAction::Subscribe(_)));
+        let state =
+            given.json(&opt::PRESENCE_STATE).filter(|_| matches!(operation.action, ChannelAction::Subscribe(_)));
         Ok(match read_value(state) {
             Ok(Some(value)) => Operation::SubscribeWithState(Box::new(operation), value),
             _ => Operation::Channel(operation),
         })
     }
 
-    fn since(&self, now: Duration) -> Result<Since, Problem> {
-        match self.since {
+    fn since(self, now: Duration) -> Result<Since, Problem> {
+        match self.0.json(&opt::SINCE) {
             // A count such as -5 may be written as a number.
             Some(count) if count.get().starts_with('-') => parse_since(count.get(), now),
-            since => parse_since(&string_field("since", since)?.unwrap_or_default(), now),
+            _ => parse_since(&str_field(self.0, &opt::SINCE)?.unwrap_or_default(), now),
         }
     }
 }
@@ -320,8 +298,10 @@ mod tests {
 
     #[test]
     fn only_unknown_fields_get_warnings() {
-        let all = crate::api::request_warnings::OPERATION_FIELDS
-            .map(|name| format!("\"{name}\":{}", if name == "op" { "\"ping\"" } else { "1" }))
+        let all = tables::OPERATION
+            .options()
+            .map(|(Opt { name, .. }, _)| format!("\"{name}\":{}", if *name == "op" { "\"ping\"" } else { "1" }))
+            .collect::<Vec<_>>()
             .join(",");
         assert!(matches!(read(&format!("{{{all}}}")), Ok(Operation::Ping(Some(_)))));
         let Ok(Operation::WithWarnings(parsed)) = read(&format!("{{\"colour\":{{}},{all}}}")) else { panic!() };

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use super::operation::{Options, echo_channel, parse_since};
+use crate::api::GivenPosition;
+use crate::api::options::{opt, tables};
 use crate::api::problem::{Problem, malformed};
-use crate::api::{self, GivenPosition};
 use crate::base::cursor::{Cursor, Since};
 use crate::codec::http::RequestHead;
 use crate::model::name::{ChannelRef, WILDCARD};
@@ -23,8 +24,10 @@ pub(super) struct Listed {
 /// Reads `channels`, `echo`, `pull` and the [`GivenPosition`]. `now` is the time since the Unix epoch.
 pub(super) fn read(head: &RequestHead, config: &Config, limit: usize, now: Duration) -> Result<Vec<Listed>, Problem> {
     let query = head.target.query();
-    let [echo, pull] = api::switches(query, ["echo", "pull"])?.map(|switch| switch.unwrap_or(true));
-    let lists: Vec<_> = query.all("channels").filter(|list| !list.is_empty()).collect();
+    let given = tables::SOCKET_OF_MANY.read_query(query);
+    let (echo, pull) =
+        (given.get(&opt::ECHO).switch()?.unwrap_or(true), given.get(&opt::PULL).switch()?.unwrap_or(true));
+    let lists: Vec<_> = query.all(opt::CHANNELS.name).filter(|list| !list.is_empty()).collect();
     let channels: Vec<&str> = lists.iter().flat_map(|list| list.split(',')).take(limit + 1).collect();
     if channels.len() > limit {
         return Err(malformed(format!("The parameter \"channels\" may list at most {limit} channels.")));

@@ -20,8 +20,9 @@ use super::clients::Directory;
 use super::io::{Io, Timer};
 use super::request::{HttpRequest, require_api_token, verify_api_token};
 use crate::api::operator::{
-    self, ConnectionOrder, ListParameters, OperatorCall, ROWS_MAX, RowFilter, client_number, parse_level,
+    self, ConnectionOrder, ListParameters, OperatorCall, RowFilter, client_number, parse_level,
 };
+use crate::api::options::opt::{self, ROWS_MAX};
 use crate::api::problem::Problem;
 use crate::api::{self, presence_state};
 use crate::auth::account::Account;
@@ -156,7 +157,7 @@ fn new_query(io: &mut Io, request: &HttpRequest, call: OperatorCall) -> Result<N
         OperatorCall::Refusals => {
             let ListParameters { filter, node, limit } = list_parameters(io, request)?;
             let operation =
-                Operation::Refusals { filter, reason: operator::filter_text(request.query(), "reason")?, limit };
+                Operation::Refusals { filter, reason: operator::filter_text(request.query(), &opt::REASON)?, limit };
             Ok(ask_nodes(io, node, u16::MAX, operation, Rows::new(limit), Paging::None))
         }
         OperatorCall::LogLevel => Ok(log_level(None)),

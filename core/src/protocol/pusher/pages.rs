@@ -9,6 +9,7 @@ use super::codec::Kind;
 use crate::api::Response;
 use crate::api::inspection::SearchText;
 use crate::api::operator::{filter_text, row_limit};
+use crate::api::options::opt;
 use crate::api::problem::Problem;
 use crate::base::boxed_map::{Boxable, BoxedMap};
 use crate::base::id::ClientId;
@@ -27,7 +28,7 @@ struct Page<T: Boxable> {
 
 impl<T: Boxable> Page<T> {
     fn read(query: Query<'_>) -> Result<Self, Problem> {
-        let after = filter_text(query, "after")?.unwrap_or_default();
+        let after = filter_text(query, &opt::AFTER)?.unwrap_or_default();
         Ok(Page { after, limit: row_limit(query)?, rows: BoxedMap::new() })
     }
 

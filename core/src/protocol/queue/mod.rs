@@ -25,7 +25,7 @@ use super::adapter::{Adapter, NodeEvent};
 use super::io::{AdapterTimer, Io};
 use super::parked::ParkedRequests;
 use super::request::{HttpRequest, LEFT_CLUSTER, check_due_time, require_manager};
-use crate::api::parameters::switch;
+use crate::api::options::opt;
 use crate::api::problem::Problem;
 use crate::api::queue::QueueCall;
 use crate::api::route::ScheduleCall;
@@ -97,7 +97,7 @@ pub(super) enum Role {
 
 impl Role {
     pub(super) fn of(request: &HttpRequest, grant: Grant) -> Result<Role, Problem> {
-        if switch(request.query(), "pull")?.unwrap_or(true) && grant.permissions().receive {
+        if opt::PULL.in_query(request.query()).switch()?.unwrap_or(true) && grant.permissions().receive {
             return Ok(Role::Worker(grant));
         }
         Ok(Role::Producer(grant.publish_only().ok_or(Denied::CannotPublish)?))

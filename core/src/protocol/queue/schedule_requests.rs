@@ -11,6 +11,7 @@ use serde_json::value::RawValue;
 use wrs_storage::protocol::{LastRun, RunState, ScheduleChange, ScheduleQuery, StoredSchedule, Written};
 
 use super::{CONFIRM_TIMEOUT, encode, not_confirmed, tag};
+use crate::api::options::{opt, tables};
 use crate::api::problem::{Problem, malformed};
 use crate::api::route::ScheduleCall;
 use crate::api::{Response, queue};
@@ -123,8 +124,9 @@ impl Reading {
     }
 
     fn page(io: &Io, request: &HttpRequest) -> Result<Self, Problem> {
-        let limit = queue::count(request.query(), "limit")?.unwrap_or(LIMIT_DEFAULT);
-        let after = request.query().first("after").filter(|after| !after.is_empty());
+        let given = tables::SCHEDULE_LIST.read_query(request.query());
+        let limit = queue::count(&given, &opt::TASK_LIMIT)?.unwrap_or(LIMIT_DEFAULT);
+        let after = given.get(&opt::AFTER).text()?;
         let after = after.as_deref().unwrap_or(AFTER_CONFIGURED);
         let Some(after) = after.strip_prefix(AFTER_CONFIGURED) else {
             let invalid = || malformed("The parameter \"after\" must be the \"next\" of the previous page.");

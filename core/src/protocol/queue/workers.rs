@@ -84,6 +84,7 @@ impl Workers {
         let mut head = BytesMut::new();
         handshake::encode_response(&mut head, &accept, protocol.as_deref(), None, admitted.client());
         io.transport.date().add_to_head(&mut head);
+        io.transport.response_options().add_warnings_to_head(conn, &mut head);
         io.conns().send(conn, head.freeze());
         let (sender, replay) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Adapter(Some(conn)));
         debug_assert!(replay.is_none(), "a work queue has no history to replay");

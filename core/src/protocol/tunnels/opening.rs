@@ -10,7 +10,7 @@ use ::http::StatusCode;
 use bytes::BytesMut;
 
 use super::{ID, Tunnel, Tunnels};
-use crate::api;
+use crate::api::options::opt;
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::auth::grant::{Denied, Intent};
@@ -94,7 +94,7 @@ impl Tunnels {
         let tunnel = tunnels.iter().find(|tunnel| tunnel.name == name).cloned();
         let tunnel = tunnel.ok_or(Problem::not_found("Tunnel not found. It must be listed in WRS_TUNNELS."))?;
         let upgrade = request.upgrade(io.cx.config)?;
-        let is_text = api::parameters::switch(request.query(), "text")?;
+        let is_text = opt::TEXT.in_query(request.query()).switch()?;
         let offered = upgrade.subprotocols.iter().copied().find(|offered| *offered == SUBPROTOCOL);
         let subprotocol = offered.or_else(|| handshake::choose_subprotocol(&upgrade.subprotocols)).map(str::to_owned);
         let conn = request.conn();

@@ -44,12 +44,16 @@ fn every_way_to_publish_takes_a_time_and_confirms_it() {
 
     let entries = json!([
         {"channels": ["jobs:a"], "data": "default", "group": "g"},
-        {"channels": ["jobs:a"], "data": "past", "group": "h", "at": "1960-01-01T00:00:00+01:00"},
+        {"channels": ["jobs:a"], "data": "past", "group": "h", "at": "2000-01-01T01:00:00+01:00"},
         {"channels": ["jobs:a"], "data": "no delay", "group": "i", "delay": 0},
     ]);
     let batch = json!({"messages": entries}).to_string();
     let results = body(&jobs.app.request("POST", &format!("/messages?at={at}"), API_TOKEN, "", &batch))["data"].take();
-    assert_eq!(json!([results[0]["at"], results[1]["at"], results[2]["at"]]), json!([millis, 0, null]), "{results}");
+    assert_eq!(
+        json!([results[0]["at"], results[1]["at"], results[2]["at"]]),
+        json!([millis, 946_684_800_000_u64, null]),
+        "{results}"
+    );
 
     // The second and the third share one write.
     let mut socket = jobs.app.socket("/connect", API_TOKEN);

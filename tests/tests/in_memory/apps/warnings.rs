@@ -82,7 +82,10 @@ fn each_mistake_is_refused_with_its_likely_meaning() {
         ("GET /connect?channels=room:1&sinse=all", "", "\"sinse\"", "Did you mean \"since\"?"),
         ("GET /channels/room:1/connect?cursor=x", "", "\"cursor\"", "Did you mean \"since\"?"),
         ("GET /channels/room:1/events?sinse=all", "", "\"sinse\"", "Did you mean \"since\"?"),
-        ("GET /channels/room:new/messages?limt=1", "", "\"limt\"", "Did you mean \"limit\"?"),
+        ("GET /channels/room:new/messages?offset=1", "", "\"offset\"", "Did you mean \"since\"?"),
+        ("GET /events?channels=room:1&lastEventI=x", "", "\"lastEventI\"", "Did you mean \"lastEventId\"?"),
+        ("GET /connect?delay=1h", "", "\"delay\"", "in each publish operation"),
+        ("GET /refusals?reasn=x", "", "\"reasn\"", "Did you mean \"reason\"?"),
         (
             "POST /messages",
             r#"{"messages":[{"channels":["room:1"],"data":"a","event":"x"},{"channels":["room:1"],"data":"b","event":"y"}]}"#,
@@ -104,6 +107,129 @@ fn a_program_may_add_parameters_of_its_own() {
     app.manage("GET", &format!("/channels/room:1/messages?{own}"), "");
     let socket = app.socket(&format!("/channels/room:1/connect?{own}&key=1&order=1&poll=1"), API_TOKEN);
     assert_eq!(app.node.response(socket.conn).unwrap().status, 101);
+}
+
+#[test]
+fn a_near_spelling_in_the_url_of_a_subscription_only_warns() {
+    let mut app = start();
+    post(&mut app, "room:1", "stored");
+    let own = "seat=12&from=newsletter&channel=web&workers=2";
+    let header = "WRS-Warning: The parameter \"from\" is unknown and was ignored. Did you mean \"since\"?\r\n";
+    for target in ["/channels/room:1/events?", "/channels/room:1/stream?", "/events?channels=room:1&"] {
+        let conn = app.send("GET", &format!("{target}{own}"), API_TOKEN, "", "");
+        let text = app.node.text(conn);
+        assert!(text.starts_with("HTTP/1.1 200 ") && text.contains(header), "{text}");
+    }
+    for target in ["/connect", "/channels/room:1/connect"] {
+        let socket = app.socket(&format!("{target}?{own}"), API_TOKEN);
+        let response = app.node.response(socket.conn).unwrap();
+        assert!(response.status == 101 && response.field("WRS-Warning").is_some(), "{target}");
+    }
+}
+
+#[test]
+fn a_mistake_is_found_after_any_number_of_unknown_names() {
+    let mut app = super::queues::start(&[]);
+    let own: String = (0..500).map(|index| format!(r#""own{index}":1,"#)).collect();
+    let entry = |fields: &str| format!(r#"{{"channels":["jobs:a"],"data":"x",{fields}}}"#);
+    let entries = [vec![entry(r#""order":1"#); 99], vec![entry(r#""delayMs":5"#)]].concat().join(",");
+    for (request, text, subject) in [
+        ("POST /messages", format!(r#"{{"messages":[{entries}]}}"#), "delayMs"),
+        ("POST /messages", format!(r#"{{"messages":[{}]}}"#, entry(&format!(r#"{own}"dealy":"1h""#))), "dealy"),
+        ("POST /channels", format!(r#"{{{own}"histroy":true}}"#), "histroy"),
+    ] {
+        assert!(refusal(&mut app, request, "", &text).contains(subject), "{subject}");
+    }
+    let mut socket = app.socket("/connect", API_TOKEN);
+    app.frames(&mut socket);
+    for rest in [r#""dealy":"1h","op":"publish""#, r#""cursor":"x","op":"subscribe""#] {
+        app.node.write_text(socket.conn, &format!(r#"{{"channel":"jobs:a","data":"x",{own}{rest}}}"#));
+        let frames = app.frames(&mut socket);
+        assert!(matches!(&frames[..], [error] if error["code"] == "malformed"), "{rest}: {frames:?}");
+    }
+}
+
+#[test]
+fn an_unclear_due_time_is_refused_at_every_entrance() {
+    let mut app = super::queues::start(&[]);
+    let mut socket = app.socket("/connect", API_TOKEN);
+    app.frames(&mut socket);
+    let past = "2020-01-01T00:00:00Z";
+    for (name, value, cause) in [
+        ("at", past, None),
+        ("at", "", Some("RFC 3339")),
+        ("at", "1970-01-21T20:00:00Z", Some("year 2000")),
+        ("at", "2020-01-01T09:00:00-02:00[!Asia/Tokyo]", Some("its time zone")),
+        ("run_after", past, Some("Did you mean \"at\"?")),
+        ("scheduled_at", past, Some("Did you mean \"at\"?")),
+        ("countdown", "5s", Some("Did you mean \"delay\"?")),
+        ("delay", "1.5d", Some("whole days")),
+        ("delay", "0.12345678901s", Some("nine decimals")),
+    ] {
+        let batch = |entry: Value| json!({"messages": [entry]}).to_string();
+        let replies = [
+            (format!("/channels/jobs:a/messages?{name}={value}"), "x".to_owned()),
+            (format!("/messages?{name}={value}"), batch(json!({"channels": ["jobs:a"], "data": "x"}))),
+            ("/messages".to_owned(), batch(json!({"channels": ["jobs:a"], "data": "x", name: value}))),
+        ]
+        .map(|(target, text)| body(&app.request("POST", &target, API_TOKEN, "", &text))["detail"].take());
+        let frame = json!({"op": "publish", "id": 1, "channel": "jobs:a", "data": "x", name: value});
+        let error = app.call(&mut socket, &frame).into_iter().find(|frame| frame["event"] == "error");
+        for detail in replies.into_iter().chain([error.map_or(Value::Null, |mut error| error["message"].take())]) {
+            let is_right =
+                cause.map_or(detail.is_null(), |cause| detail.as_str().is_some_and(|text| text.contains(cause)));
+            assert!(is_right, "{name}={value}: {detail}");
+        }
+    }
+}
+
+#[test]
+fn only_a_query_or_a_form_can_lose_a_plus_sign() {
+    let mut app = super::queues::start(&[]);
+    let added = app.manage("POST", "/channels/jobs:a/messages?at=2020-01-01T01:00:00+01:00&group=a%2Bb", "x");
+    assert_eq!((&added["at"], &added["group"]), (&json!(1_577_836_800_000_u64), &json!("a+b")));
+    let batch = r#"{"messages":[{"channels":["jobs:a"],"data":"x","at":"2020-01-01 01:00:00 01:00"}]}"#;
+    assert!(refusal(&mut app, "POST /messages", "", batch).contains("RFC 3339"));
+    for (request, text) in [
+        ("POST /channels/jobs:a/messages?group=a+b", "x"),
+        ("GET /channels/jobs:a/tasks?group=a+b", ""),
+        ("POST /channels/jobs:a/tasks/all/cancel", "state=ready&group=a+b"),
+    ] {
+        assert!(refusal(&mut app, request, "", text).contains("%2B"), "{request}");
+    }
+
+    let mut app = start();
+    post(&mut app, "room:1", "stored");
+    assert_eq!(app.manage("GET", "/channels/room:1/messages?since=2020-01-01T01:00:00+01:00", "")[0]["data"], "stored");
+    let mut socket = app.socket("/connect", API_TOKEN);
+    app.frames(&mut socket);
+    let frames =
+        app.call(&mut socket, &json!({"op": "subscribe", "channel": "room:1", "since": "2020-01-01T01:00:00 01:00"}));
+    assert_eq!(frames[0]["code"], "malformed", "{frames:?}");
+}
+
+#[test]
+fn a_duration_without_its_name_or_value_is_refused() {
+    let mut app = super::queues::start(&[]);
+    app.manage("POST", "/channels/jobs:a/messages", "x");
+    let lease = app.manage("POST", "/channels/jobs:a/leases", "")[0]["lease"].as_str().unwrap().to_owned();
+    for (path, text) in [
+        ("pause", "30s"),
+        ("pause", "30"),
+        ("pause", "for 30 seconds"),
+        ("pause?for=", ""),
+        ("pause", "for="),
+        ("pause", r#"{"for":""}"#),
+        (&format!("leases/{lease}/nack"), "10m"),
+        (&format!("leases/{lease}/nack"), r#"{"at":""}"#),
+        (&format!("leases/{lease}/release?run_after=2020-01-01T00:00:00Z"), ""),
+        (&format!("leases/{lease}/release"), "2030-01-01T00:00:00Z"),
+        (&format!("leases/{lease}/extend"), "\"PT10M\""),
+    ] {
+        refusal(&mut app, &format!("POST /channels/jobs:a/{path}"), "", text);
+    }
+    assert_ne!(app.manage("GET", "/channels/jobs:a", "")["paused"], true);
+    assert!(warnings(&mut app, "POST /channels/jobs:a/pause", "none")[0].contains("The body was ignored"));
 }
 
 #[test]
@@ -138,6 +264,9 @@ fn what_is_harmless_gets_a_warning() {
     for (request, text, subject, advice) in [
         ("POST /channels", r#"{"pattern":"echo","colour":1}"#, "\"colour\"", "The known fields are pattern, "),
         ("PUT /log-level", r#"{"level":"info","node":"1"}"#, "\"node\"", "The known fields are level."),
+        ("GET /channels/room:1/messages?limt=1", "", "\"limt\"", "Did you mean \"limit\"?"),
+        ("GET /channels/room:1/messages?from=newsletter", "", "\"from\"", "Did you mean \"since\"?"),
+        ("GET /channels?serch=room", "", "\"serch\"", "Did you mean \"search\"?"),
         ("GET /connections?limit=5000", "", "\"limit\"", "maximum, 1000."),
         ("GET /channels/room:1/messages?wait=5m", "", "\"wait\"", "maximum, 60s."),
         ("GET /channels/room:1/messages?limit=5000", "", "\"limit\"", "maximum, 1000."),
@@ -310,8 +439,8 @@ fn an_operation_with_an_unknown_field_runs_and_gets_a_limited_number_of_warnings
     let mut socket = app.socket("/connect", API_TOKEN);
     app.frames(&mut socket);
     let frames = app.call(&mut socket, &json!({"op": "subscribe", "channel": "room:1", "colour": "red", "id": 1}));
-    let message = r#"The field "colour" is unknown and was ignored."#;
-    assert!(frames.contains(&json!({"event": "warning", "message": message})), "{frames:?}");
+    let warning = frames.iter().find(|frame| frame["event"] == "warning").unwrap();
+    assert!(warning["message"].as_str().unwrap().starts_with(r#"The field "colour" is unknown and was ignored."#));
     assert!(frames.iter().any(|frame| frame["event"] == "open" && frame["id"] == 1), "{frames:?}");
     let frames: Vec<_> =
         (0..20).flat_map(|id| app.call(&mut socket, &json!({"op": "ping", "id": id, "x": 1}))).collect();
