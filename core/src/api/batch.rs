@@ -12,7 +12,7 @@ use super::message_key::{KeyName, KeyParameters, digest, header_digest};
 use super::meta::{check_user, requested_meta, user_field};
 use super::options::task::read_wait;
 use super::options::{Given, Judge, Table, body_text, opt, tables};
-use super::problem::{Problem, malformed};
+use super::problem::{Problem, malformed, malformed_body};
 use super::response::{put_json_text, put_message};
 use super::warnings::Warnings;
 use crate::auth::admission::TokenHash;
@@ -98,7 +98,7 @@ pub(crate) fn read_batch(
     let (meta, key) = (requested_meta(&head.headers)?, header_digest(&head.headers)?);
     let wait = read_wait(&tables::BATCH.read_query(head.target.query()))?.unwrap_or_default();
     let KeyParameters { is_strict, resent_ms } = KeyParameters::read(head.target.query())?;
-    let body = body_text(body)?;
+    let body = body_text(body).map_err(malformed_body)?;
     let body = text::trim(&body);
     let mut request =
         BatchRequest { entries: SmallVec::new(), pairs: SmallVec::new(), data_bytes: 0, wants_strict_keys: is_strict };
@@ -161,7 +161,7 @@ fn read_judged<'b>(
 }
 
 fn listed_entries<'b>(body: &'b str, warnings: &mut Warnings) -> Result<SmallVec<&'b RawValue, 1>, Problem> {
-    message_list(read_judged((&tables::BATCH_BODY, ""), body, warnings, Problem::from)?.json(&opt::MESSAGES))
+    message_list(read_judged((&tables::BATCH_BODY, ""), body, warnings, malformed_body)?.json(&opt::MESSAGES))
 }
 
 fn entry_fields<'b>(entry: &'b RawValue, warnings: &mut Warnings) -> Result<Given<'b>, Problem> {

@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 
 use super::json_message::str_field;
 use super::options::{body_text, opt, tables};
-use super::problem::{Problem, malformed};
+use super::problem::{Problem, malformed, malformed_body};
 use crate::base::error_code::ErrorCode;
 use crate::client_memory::Exhausted;
 use crate::model::presence_state::{STATE_BYTES_MAX, StateError, StateValue};
@@ -30,8 +30,8 @@ pub(crate) fn read_body(body: &[u8]) -> Result<(String, StateValue), Problem> {
     if !body.trim_ascii_start().starts_with(b"{") {
         return Err(malformed("The body must be a JSON object, such as {\"channel\":\"room:42\",\"state\":1}."));
     }
-    let body = body_text(body)?;
-    let given = tables::PRESENCE_STATE.read_body(&body, false)?;
+    let body = body_text(body).map_err(malformed_body)?;
+    let given = tables::PRESENCE_STATE.read_body(&body, false).map_err(malformed_body)?;
     let channel = str_field(&given, &opt::CHANNEL)?.ok_or_else(|| malformed("The field \"channel\" is required."))?;
     Ok((channel.into_owned(), read_value(given.json(&opt::PRESENCE_STATE))?))
 }

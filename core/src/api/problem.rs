@@ -342,9 +342,14 @@ impl From<PublishError> for Problem {
     }
 }
 
+/// Like the conversion below, with the code `malformed`.
+pub(super) fn malformed_body(fault: BodyFault) -> Problem {
+    malformed(fault.to_string())
+}
+
 impl From<BodyFault> for Problem {
     fn from(fault: BodyFault) -> Self {
-        malformed(fault.to_string())
+        Problem::bad_request(fault.to_string())
     }
 }
 

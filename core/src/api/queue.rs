@@ -9,7 +9,7 @@ use wrs_storage::protocol::{self as storage, Failure, Lease, ListPosition, Opera
 use super::options::opt::{self, TASKS_ALLOWED, TASKS_MAX};
 use super::options::task::read_wait;
 use super::options::{Given, Opt, Table, body_text, tables};
-use super::problem::{Problem, malformed};
+use super::problem::{Problem, malformed, malformed_body};
 use super::task_results;
 use super::warnings::Warnings;
 use crate::base::cursor::{Cursor, LogId};
@@ -330,7 +330,7 @@ impl QueueAction<'_> {
                 .ok_or_else(|| Problem::bad_request("The cursor is invalid. Pass the field \"cursor\" of a task."))
         };
         let decoded = body_text(body).unwrap_or_default();
-        let options = || self.table().read_request(query, &decoded);
+        let options = || self.table().read_request(query, &decoded).map_err(malformed_body);
         let parameters = || self.table().read_query(query);
         Ok(match self {
             QueueAction::Lease => read_lease_request(&options()?, warnings)?,

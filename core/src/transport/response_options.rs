@@ -50,7 +50,7 @@ impl ResponseOptions {
         self.entries.get_mut(&conn).map(|entry| std::mem::take(&mut entry.warnings)).unwrap_or_default()
     }
 
-    /// Moves the warnings into the complete head of a 101 response.
+    /// Moves the warnings into the complete head of a 101 response, or of a streamed list.
     pub(crate) fn add_warnings_to_head(&mut self, conn: ConnId, head: &mut BytesMut) {
         for warning in self.remove(conn).iter().flat_map(|entry| entry.warnings.headers()) {
             head.truncate(head.len().saturating_sub("\r\n".len()));

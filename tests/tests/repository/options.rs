@@ -70,7 +70,8 @@ impl Reference {
     fn allows(&self, schema: &Value, wanted: &str) -> bool {
         let schema = self.resolve(schema);
         let mut parts = ["allOf", "oneOf", "anyOf"].into_iter().flat_map(|key| schema[key].as_array()).flatten();
-        schema["type"].to_string().contains(wanted) || parts.any(|part| self.allows(part, wanted))
+        let is_word = wanted == "string" && schema["enum"][0].is_string();
+        schema["type"].to_string().contains(wanted) || is_word || parts.any(|part| self.allows(part, wanted))
     }
 }
 

@@ -264,11 +264,14 @@ pub(crate) const NAMED_CHANNEL: Table =
 pub(crate) const CHANNEL_UPDATE: Table =
     Table { parts: &[(Body, NAMED_SETTINGS), (Body, &[FEED, opt::INHERIT, opt::RECREATE]), API_TOKEN], ..NEW_CHANNEL };
 pub(crate) const ONE_CHANNEL: Table = Table::of(&[(Query, &[opt::SHOWS_MAY])]).lenient();
-pub(crate) const CHANNEL_LIST: Table = Table::of(&[
-    (Query, &[opt::CHANNEL_LIMIT, opt::AFTER, opt::SORT, opt::SEARCH]),
-    (Query, &[opt::HOOKS, opt::QUEUES, opt::LARGEST]),
-])
-.lenient();
+pub(crate) const CHANNEL_LIST: Table = Table {
+    warns_in_headers: true,
+    ..Table::of(&[(
+        Query,
+        &[opt::CHANNEL_LIMIT, opt::AFTER, opt::SORT, opt::SEARCH, opt::HOOKS, opt::QUEUES, opt::LARGEST],
+    )])
+    .lenient()
+};
 
 /// A request that deletes the one object in its path.
 pub(crate) const DELETION: Table = Table::of(&[]).lenient().destructive();

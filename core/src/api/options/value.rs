@@ -59,7 +59,7 @@ impl<'r> Written<'r> {
 
 /// The error for a parameter whose value is not what is `allowed`.
 pub(crate) fn invalid_parameter(name: &str, given: &str, allowed: &str) -> Problem {
-    malformed(format!("The parameter \"{name}\" is {:?}; it must be {allowed}.", shorten(given)))
+    Problem::bad_request(format!("The parameter \"{name}\" is {:?}; it must be {allowed}.", shorten(given)))
 }
 
 /// What a request has for one option.

@@ -311,6 +311,7 @@ impl Management {
         let (mut bytes, date) = (BytesMut::new(), io.transport.date());
         let framing = if io.cx.is_draining() { stream.framing().closing() } else { stream.framing() };
         let body = api::begin_list(Dated { terms: framing, date: &date }, io.transport.cors(stream.conn()), &mut bytes);
+        io.transport.response_options().add_warnings_to_head(stream.conn(), &mut bytes);
         let left = if body.is_silent() { 0 } else { limit.map_or(u64::MAX, u64::from) };
         let listing = Listing { after, left, first: true, stream: body };
         chunk(&listing, &mut bytes, api::put_list_begin);

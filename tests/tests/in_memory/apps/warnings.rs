@@ -266,7 +266,7 @@ fn what_is_harmless_gets_a_warning() {
         ("PUT /log-level", r#"{"level":"info","node":"1"}"#, "\"node\"", "The known fields are level."),
         ("GET /channels/room:1/messages?limt=1", "", "\"limt\"", "Did you mean \"limit\"?"),
         ("GET /channels/room:1/messages?from=newsletter", "", "\"from\"", "Did you mean \"since\"?"),
-        ("GET /channels?serch=room", "", "\"serch\"", "Did you mean \"search\"?"),
+        ("GET /channels/room:1?mai=true", "", "\"mai\"", "Did you mean \"may\"?"),
         ("GET /connections?limit=5000", "", "\"limit\"", "maximum, 1000."),
         ("GET /channels/room:1/messages?wait=5m", "", "\"wait\"", "maximum, 60s."),
         ("GET /channels/room:1/messages?limit=5000", "", "\"limit\"", "maximum, 1000."),
@@ -341,6 +341,10 @@ fn streams_and_replies_carry_warnings_in_a_header() {
         assert!(app.node.text(conn).contains(header), "{}", app.node.text(conn));
         let conn = app.send("GET", &format!("{target}since=all&heartbeat=5s&retry=500"), API_TOKEN, "", "");
         assert!(!app.node.text(conn).contains("WRS-Warning"), "{}", app.node.text(conn));
+    }
+    for target in ["/channels?serch=room", "/channels?serch=room&sort=name"] {
+        let response = app.request("GET", target, API_TOKEN, "", "");
+        assert!(response.field("WRS-Warning").is_some_and(|warning| warning.contains("\"search\"")), "{target}");
     }
     let mut worker = app.socket("/channels/rpc:1/connect", API_TOKEN);
     let conn = app.send("POST", "/channels/rpc:1/requests?wait=5m", API_TOKEN, "", "1");
