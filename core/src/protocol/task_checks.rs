@@ -19,20 +19,19 @@ pub(super) fn check_options(
     task: &TaskOptions,
     has_api_token: &dyn Fn() -> bool,
 ) -> Result<(), Problem> {
+    // This pattern names every field, so that a new option does not compile without a decision about its check.
+    let TaskOptions { wait, group, replaces, trace: _ } = task;
+    if *replaces && group.is_none() {
+        return Err(api::queue::replace_needs_group());
+    }
     if !is_queue(io.broker, grant.channel()) {
         return refuse(task);
     }
-    // This pattern names every field, so that a new option does not compile without a decision about its check.
-    let TaskOptions { wait, group, replaces, trace: _ } = task;
     check_wait(io.broker, grant, *wait)?;
     if let Some(group) = group {
         check_group(io.broker, grant, group)?;
     }
-    match (replaces, group) {
-        (false, _) => Ok(()),
-        (true, None) => Err(api::queue::replace_needs_group()),
-        (true, Some(_)) => check_replace(io, grant, has_api_token),
-    }
+    if *replaces { check_replace(io, grant, has_api_token) } else { Ok(()) }
 }
 
 /// Checks the options of a message for a channel that is not a work queue. It ignores a trace context, and refuses all else.
