@@ -121,7 +121,7 @@ impl Batches {
 
     /// Starts a batch. If the application's authorization backend may have to decide on its channels, that is asked first.
     fn begin(&mut self, io: &mut Io, key: Key) {
-        let Some(batch) = self.batches.get(&key) else { return };
+        let Some(batch) = self.batches.get(&key) else { return debug_assert!(false, "{key:?} is not a batch") };
         let principal = &batch.client().principal;
         let may_need_backend = || !principal.has_api_token() && io.broker.namespaces().endpoints().next().is_some();
         let Some(identity) = principal.identity().filter(|_| may_need_backend()) else {
@@ -188,11 +188,14 @@ impl Batches {
     fn on_receipts(&mut self, io: &mut Io, request: Key, receipts: Vec<PartReceipt>) {
         let Some((key, Purpose::Multicast(pairs, open))) = self.requests.get_mut(&request) else { return };
         let key = *key;
-        let Some(batch) = self.batches.get_mut(&key) else { return };
+        let Some(batch) = self.batches.get_mut(&key) else {
+            return debug_assert!(false, "a request has outlived its batch");
+        };
         *open -= receipts.len();
         for PartReceipt { index, result } in receipts {
-            if let Some(pair) = pairs.get(index) {
-                batch.on_part_result(io, *pair, result);
+            match pairs.get(index) {
+                Some(pair) => batch.on_part_result(io, *pair, result),
+                None => debug_assert!(false, "the multicast has no part {index}"),
             }
         }
         if *open == 0 {
@@ -247,7 +250,9 @@ impl Adapter for Batches {
             return self.on_receipts(io, request, receipts);
         }
         let Some((key, purpose)) = self.requests.remove(&request) else { return };
-        let Some(batch) = self.batches.get_mut(&key) else { return };
+        let Some(batch) = self.batches.get_mut(&key) else {
+            return debug_assert!(false, "a request has outlived its batch");
+        };
         // A batch has one task while it has pairs to start, or gets one when there is room.
         let has_task = batch.has_pairs_to_start();
         match (purpose, notification) {

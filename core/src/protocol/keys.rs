@@ -73,10 +73,12 @@ impl StoredKeys {
             let mut numbered = NumberedKeys { publisher, floor: key.floor(), sequences: [key.sequence()][..].into() };
             numbered.sequences.reserve(later.size_hint().1.unwrap_or(0));
             for name in later {
-                if let KeyName::Numbered(key) = name {
-                    numbered.floor = numbered.floor.max(key.floor());
-                    numbered.sequences.push(key.sequence());
-                }
+                let KeyName::Numbered(key) = name else {
+                    debug_assert!(false, "a batch has keys of two kinds");
+                    continue;
+                };
+                numbered.floor = numbered.floor.max(key.floor());
+                numbered.sequences.push(key.sequence());
             }
             let strict = StrictKeys { numbered: Some(numbered), resent_ms };
             let needs_digest = strict.needs_key_lookup() || !strict.is_per_message() && io.broker.has_exports();

@@ -207,7 +207,9 @@ impl Publishers {
     }
 
     fn send_receipt(&mut self, io: &mut Io, key: Key, cursor: Option<Cursor>, clients: u64) {
+        // The request may have timed out, or its connection closed, while the receipt was queued.
         let Some(pending) = self.remove(io, key) else { return };
+        debug_assert!(matches!(pending.stage, Stage::Receipt), "{pending:?} awaits no receipt");
         let Some(stream) = io.remove_request(pending.publisher.conn) else { return };
         let is_strict = pending.has_strict_keys;
         match pending.task.as_deref() {

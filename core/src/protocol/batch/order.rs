@@ -53,6 +53,7 @@ pub(super) struct GroupOrder {
 }
 
 impl GroupOrder {
+    /// Returns `None` for a pair whose channel is invalid. It fails without having been admitted.
     fn line(&mut self, pair: usize) -> Option<&mut Line> {
         self.lines.get_mut(*self.by_pair.get(&pair)?)
     }
@@ -110,16 +111,19 @@ impl GroupOrder {
 
     /// An append with `first` and these groups has started. [`GroupOrder::on_result`] must follow.
     pub(super) fn on_sent(&mut self, first: usize, groups: impl Iterator<Item = Group>, is_joined: bool) {
-        if let Some(line) = self.line(first) {
-            line.in_flight += 1;
-            line.busy.extend(groups);
-            line.is_joined |= is_joined;
-        }
+        let Some(line) = self.line(first) else { return debug_assert!(false, "pair {first} was not admitted") };
+        debug_assert!(!line.is_joined, "pair {first} overtakes an append that may be split");
+        line.in_flight += 1;
+        line.busy.extend(groups);
+        line.is_joined |= is_joined;
     }
 
     /// Returns whether pairs that have waited can start now.
     pub(super) fn on_result(&mut self, first: usize) -> bool {
-        let Some(line) = self.line(first) else { return false };
+        let Some(line) = self.line(first) else {
+            debug_assert!(false, "pair {first} was not admitted");
+            return false;
+        };
         line.in_flight -= 1;
         if line.in_flight > 0 {
             return false;
@@ -133,7 +137,9 @@ impl GroupOrder {
 
     /// Makes the pairs of a refused append wait again, because some of them may be accepted on their own.
     pub(super) fn split(&mut self, pairs: &[usize]) {
-        let Some((last, line)) = pairs.last().and_then(|last| Some((last, self.line(*last)?))) else { return };
+        let Some((last, line)) = pairs.last().and_then(|last| Some((last, self.line(*last)?))) else {
+            return debug_assert!(false, "the pairs {pairs:?} were not admitted");
+        };
         line.split_end = last + 1;
         for pair in pairs.iter().rev() {
             line.waiting.push_front(*pair);

@@ -361,14 +361,17 @@ impl Batch {
                 io.broker.end_publish(&mut io.cx, &publisher);
             }
         }
-        if let Some(order) = &mut self.order {
-            order.split(&pairs);
+        match &mut self.order {
+            Some(order) => order.split(&pairs),
+            None => debug_assert!(false, "{append:?} was joined without groups"),
         }
     }
 
     /// Resumes the pairs that waited for a channel. They fail then if it was not created.
     pub(super) fn on_created(&mut self, io: &Io, name: ChannelName, result: Result<(), Problem>) {
-        let Some(Ok(waiting)) = self.absent.remove(&name) else { return };
+        let Some(Ok(waiting)) = self.absent.remove(&name) else {
+            return debug_assert!(false, "no pair waits for {name}");
+        };
         for index in waiting {
             // Channels are mostly created in the order of their pairs.
             match self.resumed.back() {
@@ -386,7 +389,9 @@ impl Batch {
 
     /// Records the result of a pair.
     fn settle(&mut self, io: &mut Io, index: usize, result: Result<Receipt, Problem>) {
-        let Some(((channel, entry), state)) = self.request.pair(index).zip(self.states.get_mut(index)) else { return };
+        let Some(((channel, entry), state)) = self.request.pair(index).zip(self.states.get_mut(index)) else {
+            return debug_assert!(false, "the batch has no pair {index}");
+        };
         if let Err(problem) = &result {
             self.client.record_refusal(io, channel, problem);
             if let Some((order, group)) = self.order.as_mut().zip(entry.message.options.group()) {

@@ -5,13 +5,15 @@
 
 use bytes::BytesMut;
 
+use super::Multiplex;
 use super::event::Event;
 use super::operation::{ChannelAction, ChannelOperation, Operation, Parsed, Reply};
 use super::session::{Attempt, Session};
 use crate::api::json_message::JsonMessage;
 use crate::auth::grant::Grant;
 use crate::base::cursor::Cursor;
-use crate::base::id::ChannelId;
+use crate::base::id::{ChannelId, ConnId};
+use crate::protocol::io::Io;
 use crate::protocol::joining::{self, Joiner};
 
 /// The usual size of an encoded receipt.
@@ -42,6 +44,17 @@ impl Joined {
         let Some(first) = self.0.first_mut() else { return reply };
         first.reply = reply;
         Reply::Batch(self.0)
+    }
+}
+
+impl Multiplex {
+    /// Starts the publishes that a read has held back. Returns whether the connection still exists.
+    pub(super) fn start_held(&mut self, io: &mut Io, conn: ConnId) -> bool {
+        if self.clients.get(&conn).is_none_or(|client| client.queue.is_none()) {
+            return true;
+        }
+        self.with_session(io, conn, |session| session.start_held());
+        self.clients.contains_key(&conn)
     }
 }
 
@@ -127,11 +140,11 @@ impl Session<'_, '_> {
     /// Queues the publishes of a refused batch again, ahead of those that have waited for it.
     pub(super) fn publish_singly(&mut self, operations: Vec<ChannelOperation>) {
         if let Err(operations) = self.queue().restore(operations) {
-            let channel = operations.first().map(|operation| operation.channel.clone());
+            let Some(channel) = operations.first().map(|operation| operation.channel.clone()) else {
+                return debug_assert!(false, "a batch is empty");
+            };
             let problem = self.io.memory_exhausted();
-            if let Some(channel) = channel {
-                self.fail_on(&Reply::Batch(operations), &channel, problem);
-            }
+            self.fail_on(&Reply::Batch(operations), &channel, problem);
         }
     }
 

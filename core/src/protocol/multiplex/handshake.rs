@@ -88,7 +88,7 @@ impl Multiplex {
         let raw = format.behavior.raw_input(&channels);
         let client = Client { raw, socketcluster, wants_strict_keys, ..Client::new(info, format, principal) };
         self.clients.insert(conn, Box::new(client));
-        self.with(io, conn, |session| {
+        self.with_session(io, conn, |session| {
             session.watch_user();
             match upgrade {
                 Some((accept, protocol)) => {

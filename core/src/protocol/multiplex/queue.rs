@@ -91,8 +91,9 @@ impl Queue {
     /// Ends a request. Call [`Queue::next`] afterwards until it returns `None`.
     pub(super) fn end(&mut self, request: Key, channel: Option<&ChannelRef>, operations: usize) {
         self.pending -= operations;
-        if let Some(position) = self.requests.iter().position(|other| *other == request) {
-            self.requests.remove(position);
+        match self.requests.iter().position(|other| *other == request) {
+            Some(position) => _ = self.requests.remove(position),
+            None => debug_assert!(false, "{request:?} has not begun"),
         }
         if let Some(lane) = channel.and_then(|channel| self.lanes.get_mut(channel)) {
             lane.request.take_if(|blocker| *blocker == request);
@@ -175,6 +176,7 @@ impl Queue {
     /// short, they are returned as the error.
     pub(super) fn restore(&mut self, operations: Vec<ChannelOperation>) -> Result<(), Vec<ChannelOperation>> {
         let lane = operations.first().and_then(|first| self.lanes.get_mut(&first.channel));
+        debug_assert!(lane.is_some(), "a batch that can be split has not blocked its channel");
         let Some(lane) =
             lane.filter(|_| self.charge.try_grow(operations.iter().map(ChannelOperation::bytes).sum()).is_ok())
         else {

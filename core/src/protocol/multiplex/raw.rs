@@ -26,12 +26,12 @@ impl Multiplex {
                 Ok(Some(parsed)) => {
                     let actions = io.cx.out.len();
                     io.conns().count_message(conn);
-                    self.with(io, conn, |session| session.submit_or_hold(parsed));
+                    self.with_session(io, conn, |session| session.submit_or_hold(parsed));
                     allowance.spend(io.cx.now, work_since(io, actions));
                 }
                 Err(fault) => {
                     self.start_held(io, conn);
-                    self.with(io, conn, |session| session.close_for(fault));
+                    self.with_session(io, conn, |session| session.close_for(fault));
                     return bytes.len();
                 }
             }

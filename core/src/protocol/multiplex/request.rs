@@ -17,7 +17,10 @@ use crate::users::Access;
 impl Session<'_, '_> {
     pub(super) fn request(&mut self, operation: &mut ChannelOperation) -> Result<Started, Problem> {
         self.check(&operation.channel, &Method::POST, "/requests")?;
-        let ChannelAction::Request(request) = &operation.action else { return Ok(Started::Done) };
+        let ChannelAction::Request(request) = &operation.action else {
+            debug_assert!(false, "{operation:?} is not a request");
+            return Ok(Started::Done);
+        };
         let access = self.authorize(operation, Intent::Publish)?;
         if self.pattern(&access).is_some_and(|pattern| !pattern.has_requests()) {
             return Err(Problem::no_requests());

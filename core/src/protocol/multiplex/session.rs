@@ -432,7 +432,7 @@ impl Session<'_, '_> {
     }
 
     /// Cancels the connection's requests and timers. Returns its subscriptions, which the broker still has.
-    pub(super) fn release(&mut self) -> Vec<Sender> {
+    pub(super) fn cancel_all(&mut self) -> Vec<Sender> {
         for key in self.queue().requests().to_vec() {
             self.take_request(key);
         }
