@@ -25,12 +25,6 @@ pub(crate) struct MessageMeta {
     pub(crate) name: Option<Arc<str>>,
 }
 
-impl MessageMeta {
-    pub(crate) fn borrowed(&self) -> MetaRef<'_> {
-        MetaRef { user: self.user.as_deref(), name: self.name.as_deref() }
-    }
-}
-
 /// A borrowed [`MessageMeta`].
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct MetaRef<'a> {
