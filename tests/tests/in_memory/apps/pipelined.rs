@@ -328,6 +328,23 @@ fn each_task_of_a_pipeline_reports_a_size_that_is_accepted_with_any_user_and_nam
 }
 
 #[test]
+fn the_messages_of_a_split_batch_count_towards_the_rate_once() {
+    let allow = json!([{"channels": "log:*", "may": ["send"]}]);
+    let log = json!({"pattern": "pub-sub", "history": true, "maxMessageRate": 50, "allow": allow});
+    let mut app = App::start(&json!({"log": log}), &["WRS_PING_INTERVAL=1h"]);
+    let mut socket = app.socket("/connect", &app.jwt("ada", &json!({})));
+    app.frames(&mut socket);
+    let mut accepted = |keys: std::ops::Range<usize>| {
+        let message = |key| publish(&format!("{key}"), &json!({"pipeline": 1, "key": format!("key-{key}")}));
+        let responses = send(&mut app, &mut socket, &keys.map(message).collect::<Vec<_>>());
+        field(&responses, "event").iter().filter(|event| **event == "ok").count()
+    };
+    // The known key splits the second batch. Half a second later, half of the rate is available again.
+    assert_eq!([accepted(10..11), accepted(0..50)], [1, 50]);
+    assert!((20..30).contains(&accepted(50..100)));
+}
+
+#[test]
 fn the_tasks_after_one_that_does_not_fit_do_not_count_towards_the_rate() {
     let allow = json!([{"channels": "log:*", "may": ["send"]}]);
     let log = json!({"pattern": "work-queue", "queue": {"size": 45}, "maxMessageRate": 50, "allow": allow});
