@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use http::StatusCode;
 use serde_json::value::RawValue;
-use wrs_storage::protocol::{self as storage, Failure, Lease, ListPosition, Operation, TakeDetails, TaskList, Wait};
+use wrs_storage::protocol::{
+    self as storage, Failure, Lease, ListPosition, Nack, Operation, TakeDetails, TaskList, Wait,
+};
 
 use super::duration_field::{LEASE_FOR, PAUSE_FOR, WAIT};
 use super::parameters::{either, invalid_field, read, switch};
@@ -171,15 +173,10 @@ pub(crate) fn nack(
     error: Option<String>,
     stack: Option<String>,
 ) -> Operation {
-    let failure = Failure { time: None, stack: truncated(stack, STACK_BYTES_MAX) };
-    let error = truncated(error, ERROR_BYTES_MAX);
-    match wait {
-        Some(Wait::Until(at)) if !is_dead => Operation::NackUntil { lease, at, error, failure, quota: None },
-        Some(Wait::For(delay_ms)) => {
-            Operation::NackWithFailure { lease, delay_ms: Some(delay_ms), is_dead, error, failure }
-        }
-        _ => Operation::NackWithFailure { lease, delay_ms: None, is_dead, error, failure },
-    }
+    let failure = Some(Failure { time: None, stack: truncated(stack, STACK_BYTES_MAX) });
+    // A dead letter has no due time to check or to confirm.
+    let wait = wait.filter(|wait| !is_dead || wait.until().is_none());
+    Operation::Nack(Nack { lease, wait, is_dead, error: truncated(error, ERROR_BYTES_MAX), failure, quota: None })
 }
 
 /// A release, which uses no attempt. Returns `None` for a pause that lacks a wait.

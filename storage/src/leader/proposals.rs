@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Serialize, Serializer};
 
 use crate::machine::{Command, Entry};
-use crate::protocol::{self, Append, AppendOptions, GroupRun, Lease, Operation, Write};
+use crate::protocol::{self, Lease, Operation, Write};
 
 /// The most bytes in an entry, unless its first command alone is larger.
 const ENTRY_BYTES: usize = 256 << 10;
@@ -16,9 +16,9 @@ pub(super) const QUEUE_BYTES_MAX: usize = 256 << 20;
 /// No entry is offered that would raise the bytes of unapplied entries above this. Raft would refuse the entry, and encoding it again and
 /// again would keep the leader busy while its links are slow.
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
-/// The bytes counted for a command or a message, in addition to its frames. Each is an upper bound for the encoded size.
+/// The bytes counted for a command, and for each item in its lists. Each is an upper bound for the encoded size.
 const COMMAND_BYTES: usize = size_of::<Command>();
-const MESSAGE_BYTES: usize = 64;
+const ITEM_BYTES: usize = 64;
 
 /// A command leaves the queue only when Raft has taken it, so the writes of a shard enter the log in order.
 #[derive(Default)]
@@ -41,50 +41,25 @@ pub(super) struct Proposals {
 fn bytes(command: &Command) -> usize {
     match command {
         Command::Write { write, .. } => write_bytes(write),
-        Command::AckAndLease { acks, .. } => COMMAND_BYTES + acks.len() * MESSAGE_BYTES,
+        Command::AckAndLease { acks, .. } => COMMAND_BYTES + acks.len() * ITEM_BYTES,
         Command::LeaseWith { acks, details, .. } => {
-            COMMAND_BYTES + acks.as_ref().map_or(0, Vec::len) * MESSAGE_BYTES + protocol::encoded_len(details)
+            COMMAND_BYTES + acks.as_ref().map_or(0, Vec::len) * ITEM_BYTES + protocol::encoded_len(details)
         }
         _ => COMMAND_BYTES,
     }
 }
 
 pub(super) fn write_bytes(write: &Write) -> usize {
-    let groups = |runs: &[GroupRun]| {
-        runs.iter().map(|run| MESSAGE_BYTES + run.group.as_ref().map_or(0, String::len)).sum::<usize>()
-    };
-    let frames =
-        |append: &Append| append.messages.iter().map(|message| MESSAGE_BYTES + message.frame.0.len()).sum::<usize>();
-    let further = |options: &AppendOptions| {
-        let records = options.records.iter().flat_map(|records| &records.records);
-        let records: usize = records.map(|record| MESSAGE_BYTES + record.message.frame.0.len()).sum();
-        groups(&options.groups) + size_of_val(&options.keys[..]) + records
-    };
     let content = match &write.operation {
-        Operation::Append(append) | Operation::AppendWithin(append, _) | Operation::AppendForFeeds(append, ..) => {
-            frames(append)
-        }
-        Operation::AppendGrouped(append, _, runs) => frames(append) + groups(runs),
-        Operation::AppendWith(append, options) => frames(append) + further(options),
-        Operation::AppendStrict(append, options) => {
-            frames(append) + further(&options.0) + protocol::encoded_len(&options.1)
-        }
-        Operation::AppendMixed(append, tasks) => frames(append) + protocol::encoded_len(tasks),
-        Operation::AppendTasks(append, tasks) => frames(append) + protocol::encoded_len(tasks),
-        Operation::OfferStoredRun(append, offer) => frames(append) + protocol::encoded_len(offer),
+        Operation::Append(append) => append.estimated_bytes(),
+        Operation::Nack(nack) => protocol::encoded_len(&(&nack.error, &nack.failure)),
         Operation::Schedule(change) => protocol::encoded_len(change),
         Operation::Import(import) => protocol::encoded_len(import),
-        Operation::OfferRun(append, offer) => frames(append) + protocol::encoded_len(offer),
-        Operation::Replace(append, replacement) => frames(append) + protocol::encoded_len(replacement),
-        Operation::NackWithFailure { error, failure, .. }
-        | Operation::NackWithin { error, failure, .. }
-        | Operation::NackUntil { error, failure, .. } => protocol::encoded_len(&(error, failure)),
         Operation::AckWithResult(_, result) => result.bytes(),
-        Operation::NackWithError { error, .. } => error.len(),
         Operation::CancelGroup(_, group, _) | Operation::RetryGroup(group, _) => group.len(),
-        Operation::Reported(tasks) => tasks.len() * MESSAGE_BYTES,
-        Operation::Copied(sources) => sources.len() * MESSAGE_BYTES,
-        Operation::Release(leases) => leases.len() * (MESSAGE_BYTES + size_of::<Lease>()),
+        Operation::Reported(tasks) => tasks.len() * ITEM_BYTES,
+        Operation::Copied(sources) => sources.len() * ITEM_BYTES,
+        Operation::Release(leases) => leases.len() * (ITEM_BYTES + size_of::<Lease>()),
         Operation::SetOffset { offset: Some(offset), .. } => offset.0.len(),
         _ => 0,
     };

@@ -8,13 +8,13 @@ use super::header::{Content, Header};
 use super::history::MESSAGE_CHARGE;
 use super::idempotency::KEY_CHARGE;
 use super::map::Result;
-use super::queue::{ScheduleRow, TaskParts, stored_schedules};
+use super::queue::{AddedRun, NamedRow, ScheduleRow, TaskParts, stored_schedules};
 use super::sessions::Outcome;
 use super::update::Update;
 use super::{feeds, groups};
 use crate::protocol::{
-    Append, AppendOptions, Feeds, GroupRun, MixedTasks, NewTasks, Offered, Publisher, PublisherRecord, Quota, Refusal,
-    Replacement, ShardAddr, StrictKeys, Terms, Verdict, Wait, Written,
+    Append, AppendOptions, Feeds, ForbiddenSchedules, Offer, Offered, Publisher, PublisherRecord, Refusal, RunOffer,
+    ScheduledRun, ShardAddr, StrictKeys, Verdict, Written,
 };
 
 /// What a write needs to know beyond its channel.
@@ -27,25 +27,6 @@ pub(super) struct Origin<'a> {
     pub(super) effects: &'a mut Vec<Effect>,
 }
 
-/// The per-message options of an append: idempotency keys, and the options of tasks.
-#[derive(Clone, Copy)]
-struct Parts<'a> {
-    keys: &'a [u128],
-    strict: Option<&'a StrictKeys>,
-    tasks: TaskParts<'a>,
-}
-
-impl<'a> Parts<'a> {
-    fn new(append: &Append, options: &'a AppendOptions, strict: Option<&'a StrictKeys>) -> Self {
-        let common = Terms { wait: Wait::For(append.delay_ms), identity: None };
-        Parts {
-            keys: &options.keys,
-            strict,
-            tasks: TaskParts { groups: &options.groups, common, ..TaskParts::default() },
-        }
-    }
-}
-
 impl Header {
     /// Moves the channel into a quota group, if it has data.
     pub(super) fn join(&mut self, group: u64) {
@@ -54,109 +35,98 @@ impl Header {
         }
     }
 
-    /// Appends, and marks the messages as uncopied for `options.feeds`. It ignores `options.records`, which are for other channels.
-    pub(super) fn append_with(
+    #[inline]
+    pub(super) fn append(&mut self, update: &mut Update, mut append: Append, origin: Origin) -> Result<Outcome> {
+        let Some(options) = append.options.take() else {
+            return self.append_within_quota(update, append, const { &AppendOptions::NONE }, origin);
+        };
+        if let Some(ForbiddenSchedules { names, queue }) = &options.forbidden_schedules {
+            for name in names {
+                if stored_schedules::adds_to(update.map, name, queue)? {
+                    return Ok(Err(Refusal::ScheduleName));
+                }
+            }
+        }
+        match options.run.as_deref() {
+            None => self.append_for_feeds(update, append, &options, origin),
+            Some(ScheduledRun::Configured(offer)) => self.offer_run(update, append, &options, offer, origin),
+            Some(ScheduledRun::Stored(offer, revision)) => {
+                stored_schedules::offer(update, options.group(), *revision, offer, append.time, |update| {
+                    self.offer_run(update, append, &options, offer, origin)
+                })
+            }
+            Some(ScheduledRun::InQueue(offer)) => self.offer_run_in_queue(update, append, &options, *offer, origin),
+        }
+    }
+
+    /// Appends, and marks the messages as uncopied for their feeds. If they have records, `Machine::append_with_records` does the latter.
+    fn append_for_feeds(
         &mut self,
         update: &mut Update,
         append: Append,
         options: &AppendOptions,
-        strict: Option<&StrictKeys>,
         origin: Origin,
     ) -> Result<Outcome> {
         let (before, Origin { shard, room, bytes_max, effects }) = (self.last(), origin);
-        let parts = Parts::new(&append, options, strict);
-        let outcome =
-            self.append_within(update, append, parts, options.quota, Origin { shard, room, bytes_max, effects })?;
-        if let Some(Feeds { name, keys }) = &options.feeds {
+        let outcome = self.append_within_quota(update, append, options, Origin { shard, room, bytes_max, effects })?;
+        if let (Some(Feeds { name, keys }), None) = (&options.feeds, &options.records) {
             feeds::add(update, name, keys, before..self.last(), effects)?;
         }
         Ok(outcome)
     }
 
-    pub(super) fn append_mixed(
+    fn offer_run(
         &mut self,
         update: &mut Update,
         append: Append,
-        tasks: &MixedTasks,
+        options: &AppendOptions,
+        offer: &RunOffer,
         origin: Origin,
     ) -> Result<Outcome> {
-        let MixedTasks { options, strict, terms } = tasks;
-        let terms: Vec<_> =
-            terms.iter().map(|task| Terms { wait: Wait::For(task.delay_ms), identity: task.identity }).collect();
-        let mut parts = Parts::new(&append, options, strict.as_ref());
-        parts.tasks.terms = &terms;
-        self.append_within(update, append, parts, options.quota, origin)
-    }
-
-    pub(super) fn append_tasks(
-        &mut self,
-        update: &mut Update,
-        append: Append,
-        tasks: &NewTasks,
-        origin: Origin,
-    ) -> Result<Outcome> {
-        let NewTasks { options, strict, terms, owner, forbidden_schedules, queue } = tasks;
-        for name in forbidden_schedules {
-            if stored_schedules::adds_to(update.map, name, queue)? {
-                return Ok(Err(Refusal::ScheduleName));
-            }
-        }
-        let mut parts = Parts::new(&append, options, strict.as_ref());
-        parts.tasks.owner = owner.as_deref();
-        match terms.split_first() {
-            Some((first, later)) if options.groups.len() <= 1 && later.iter().all(|task| task == first) => {
-                parts.tasks.common = *first;
-            }
-            _ => parts.tasks.terms = terms,
-        }
-        self.append_within(update, append, parts, options.quota, origin)
-    }
-
-    /// `is_run` says whether the task is the run of a schedule.
-    pub(super) fn replace(
-        &mut self,
-        update: &mut Update,
-        append: Append,
-        replacement: &Replacement,
-        is_run: bool,
-        origin: Origin,
-    ) -> Result<Outcome> {
-        let Replacement { options, strict, identity, offer } = replacement;
-        let mut parts = Parts::new(&append, options, strict.as_ref());
-        parts.tasks.common.identity = Some(*identity);
-        parts.tasks.is_run = is_run;
-        let (Some(offer), Some(group)) = (*offer, GroupRun::expand(&options.groups).next().flatten()) else {
-            return self.append_within(update, append, parts, options.quota, origin);
-        };
         self.content.initialize(append.settings);
-        let mut schedule = ScheduleRow::for_offer(update, group, offer, append.time)?;
+        NamedRow::offer(update, options.group(), offer, append.time, |update| {
+            let size = self.size().messages;
+            let outcome = self.append_within_quota(update, append, options, origin)?;
+            Ok(outcome.map(|_| AddedRun { offset: self.last(), has_replaced: self.size().messages == size }))
+        })
+    }
+
+    fn offer_run_in_queue(
+        &mut self,
+        update: &mut Update,
+        append: Append,
+        options: &AppendOptions,
+        offer: Offer,
+        origin: Origin,
+    ) -> Result<Outcome> {
+        self.content.initialize(append.settings);
+        let mut schedule = ScheduleRow::for_offer(update, options.group(), offer, append.time)?;
         let (after, size) = (schedule.after(), self.size().messages);
         let mut has_replaced = Ok(false);
         if offer.due > after {
-            let outcome = self.append_within(update, append, parts, options.quota, origin)?;
+            let outcome = self.append_within_quota(update, append, options, origin)?;
             if outcome.is_ok() {
                 schedule.on_added(offer.due);
             }
             has_replaced = outcome.map(|_| self.size().messages == size);
         }
         // A new definition is stored even if its run is refused, so that another node can offer the same run again.
-        schedule.put(update, group)?;
+        schedule.put(update, options.group())?;
         Ok(has_replaced.map(|has_replaced| Written::Offered(Offered { after, has_replaced })))
     }
 
-    fn append_within(
+    fn append_within_quota(
         &mut self,
         update: &mut Update,
         append: Append,
-        parts: Parts,
-        quota: Option<Quota>,
+        options: &AppendOptions,
         origin: Origin,
     ) -> Result<Outcome> {
-        let Some(quota) = quota else { return self.append(update, append, parts, origin) };
+        let Some(quota) = append.quota else { return self.store(update, append, options, origin) };
         let joining = if self.group() == quota.group { 0 } else { self.total_charge() };
         let room = quota.bytes_max.saturating_sub(groups::charge(update.map, quota.group)? + joining);
         let is_limit = room < origin.room;
-        let outcome = self.append(update, append, parts, Origin { room: room.min(origin.room), ..origin })?;
+        let outcome = self.store(update, append, options, Origin { room: room.min(origin.room), ..origin })?;
         self.join(quota.group);
         Ok(outcome
             .map_err(|refusal| if refusal == Refusal::StorageFull && is_limit { Refusal::GroupFull } else { refusal }))
@@ -167,33 +137,41 @@ impl Header {
         &mut self,
         update: &mut Update,
         key: Option<u128>,
-        parts: Parts,
+        options: &AppendOptions,
         record: Option<&PublisherRecord>,
     ) -> Result<Verdict> {
-        for &digest in parts.keys {
+        for &digest in &options.keys {
             if self.keys.find(update, digest)?.is_some() {
                 return Ok(Verdict::PartlyKnown);
             }
         }
 
         let by_key = match key {
-            Some(digest) if parts.strict.is_none_or(StrictKeys::needs_key_lookup) => self.keys.find(update, digest)?,
+            Some(digest) if options.strict.as_ref().is_none_or(StrictKeys::needs_key_lookup) => {
+                self.keys.find(update, digest)?
+            }
             _ => None,
         };
-        let Some(strict) = parts.strict else { return Ok(by_key.map_or(Verdict::New, Verdict::Stored)) };
+        let Some(strict) = &options.strict else { return Ok(by_key.map_or(Verdict::New, Verdict::Stored)) };
         // The publisher records behind numbered keys are never evicted early.
         let may_be_evicted = strict.resent_ms.is_some() && strict.numbered.is_none();
         let evicted_age_ms = if may_be_evicted { self.keys.evicted_age_ms(update)? } else { None };
         Ok(strict.verdict(record, by_key, evicted_age_ms))
     }
 
-    fn append(&mut self, update: &mut Update, append: Append, parts: Parts, origin: Origin) -> Result<Outcome> {
-        let Parts { keys, strict, tasks } = parts;
-        let numbered = strict.and_then(|strict| strict.numbered.as_ref());
+    fn store(
+        &mut self,
+        update: &mut Update,
+        append: Append,
+        options: &AppendOptions,
+        origin: Origin,
+    ) -> Result<Outcome> {
+        let (AppendOptions { keys, strict, .. }, tasks) = (options, TaskParts { options, delay_ms: append.delay_ms });
+        let numbered = strict.as_ref().and_then(|strict| strict.numbered.as_ref());
         let record = numbered
             .map(|keys| update.publishers.find(update.map, update.channel, update.now.time, keys))
             .transpose()?;
-        match self.check_keys(update, append.key, parts, record.as_ref())? {
+        match self.check_keys(update, append.key, options, record.as_ref())? {
             Verdict::New => {}
             Verdict::Stored(offset) => return Ok(Ok(Written::Appended(update.cursor(offset)))),
             Verdict::PartlyKnown => return Ok(Err(Refusal::KeyUsed)),

@@ -8,15 +8,13 @@ use super::header::{Content, Header, History, Queue};
 use super::keys::{Key, Space};
 use super::map::{Direction, Result};
 use super::page::Reader;
-use super::queue::{AddedRun, ErrorRoom, Nack, NamedRow, Selection, Sweep, stored_schedules};
+use super::queue::{ErrorRoom, Selection, Sweep};
 use super::sessions::Outcome;
 use super::spans::Spans;
 use super::update::{Update, effort};
 use super::wall_clock::Due;
 use super::{feeds, offsets};
-use crate::protocol::{
-    Append, AppendOptions, Failure, Operation, Refusal, Replacement, RunOffer, Settings, Wait, Written,
-};
+use crate::protocol::{Operation, Refusal, Settings, Wait, Written};
 
 /// How long writes to a deleted channel are refused. By then, no shard has a pending write to it.
 pub(super) const DELETED_MS: u64 = 3_600_000;
@@ -36,35 +34,8 @@ impl Header {
         let mut empty = Queue::default();
         let queue = if let Content::Queue(queue) = &mut self.content { queue } else { &mut empty };
         let done = |()| Ok(Written::Done);
-        let error_room = |update: &Update, quota| ErrorRoom::new(update, origin.room, origin.bytes_max, quota);
         match operation {
-            Operation::Append(append) => self.append_with(update, append, &AppendOptions::default(), None, origin),
-            Operation::AppendWithin(append, quota) => {
-                let options = AppendOptions { quota: Some(quota), ..AppendOptions::default() };
-                self.append_with(update, append, &options, None, origin)
-            }
-            Operation::AppendGrouped(append, quota, groups) => {
-                let options = AppendOptions { quota, groups, ..AppendOptions::default() };
-                self.append_with(update, append, &options, None, origin)
-            }
-            Operation::AppendForFeeds(append, quota, feeds) => {
-                let options = AppendOptions { quota, feeds: Some(feeds), ..AppendOptions::default() };
-                self.append_with(update, append, &options, None, origin)
-            }
-            Operation::AppendWith(append, options) => self.append_with(update, append, &options, None, origin),
-            Operation::AppendStrict(append, options) => {
-                self.append_with(update, append, &options.0, Some(&options.1), origin)
-            }
-            Operation::AppendMixed(append, tasks) => self.append_mixed(update, append, &tasks, origin),
-            Operation::Replace(append, replacement) => self.replace(update, append, &replacement, false, origin),
-            Operation::AppendTasks(append, tasks) => self.append_tasks(update, append, &tasks, origin),
-            Operation::OfferRun(append, offer) => self.offer_run(update, append, (&offer.0, &offer.1), origin),
-            Operation::OfferStoredRun(append, offer) => {
-                let ((offer, replacement, revision), now) = (&*offer, append.time);
-                stored_schedules::offer(update, replacement.group(), *revision, offer, now, |update| {
-                    self.offer_run(update, append, (offer, replacement), origin)
-                })
-            }
+            Operation::Append(append) => self.append(update, append, origin),
             // It belongs to no channel, so `Machine` applies it.
             Operation::Schedule(_) => Ok(Ok(Written::Done)),
             Operation::Import(import) => self.import(update, *import, origin),
@@ -90,26 +61,9 @@ impl Header {
             }
             Operation::Ack(lease) => queue.ack(update, lease, None),
             Operation::AckWithResult(lease, result) => queue.ack(update, lease, Some(&result)),
-            Operation::Nack { lease, delay_ms, is_dead } => {
-                let nack = Nack { wait: delay_ms.map(Wait::For), is_dead, error: None, failure: Failure::default() };
-                queue.nack(update, lease, nack, error_room(update, None)?)
-            }
-            Operation::NackWithError { lease, delay_ms, is_dead, error } => {
-                let nack =
-                    Nack { wait: delay_ms.map(Wait::For), is_dead, error: Some(error), failure: Failure::default() };
-                queue.nack(update, lease, nack, error_room(update, None)?)
-            }
-            Operation::NackWithFailure { lease, delay_ms, is_dead, error, failure } => {
-                let nack = Nack { wait: delay_ms.map(Wait::For), is_dead, error, failure };
-                queue.nack(update, lease, nack, error_room(update, None)?)
-            }
-            Operation::NackWithin { lease, delay_ms, is_dead, error, failure, quota } => {
-                let nack = Nack { wait: delay_ms.map(Wait::For), is_dead, error, failure };
-                queue.nack(update, lease, nack, error_room(update, Some(quota))?)
-            }
-            Operation::NackUntil { lease, at, error, failure, quota } => {
-                let nack = Nack { wait: Some(Wait::Until(at)), is_dead: false, error, failure };
-                queue.nack(update, lease, nack, error_room(update, quota)?)
+            Operation::Nack(nack) => {
+                let room = ErrorRoom::new(update, origin.room, origin.bytes_max, nack.quota)?;
+                queue.nack(update, nack, room)
             }
             Operation::Pause(settings) => Ok(self.pause(update, settings, None)),
             Operation::PauseFor { settings, duration_ms, time } => {
@@ -165,21 +119,6 @@ impl Header {
             queue.pause(update, end);
         }
         Ok(Written::Done)
-    }
-
-    fn offer_run(
-        &mut self,
-        update: &mut Update,
-        append: Append,
-        (offer, replacement): (&RunOffer, &Replacement),
-        origin: Origin,
-    ) -> Result<Outcome> {
-        self.content.initialize(append.settings);
-        NamedRow::offer(update, replacement.group(), offer, append.time, |update| {
-            let size = self.size().messages;
-            let outcome = self.replace(update, append, replacement, true, origin)?;
-            Ok(outcome.map(|_| AddedRun { offset: self.last(), has_replaced: self.size().messages == size }))
-        })
     }
 
     /// Does a step of the work that is due, and sets the timer for the rest.

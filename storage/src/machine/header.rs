@@ -12,7 +12,7 @@ use super::failure_streak::FailureStreak;
 use super::rows;
 use super::throttle::Throttle;
 use super::wall_clock::Due;
-use crate::protocol::{Kind, LeaseLimits, QueueCounts, QueueOptions, QueueTotals, Settings, Size};
+use crate::protocol::{Kind, QueueCounts, QueueOptions, QueueSettings, QueueTotals, Settings, Size};
 
 /// What a channel is charged for its header and its timer.
 const CHANNEL_CHARGE: u64 = 192;
@@ -225,45 +225,21 @@ impl Content {
 
     pub(super) fn new(settings: Settings) -> Self {
         let Settings { size: size_max, bytes: bytes_max, kind } = settings;
-        let queue = |lease_ms, attempts_max, backoff_ms, options, limits, keep_ms| {
-            let mut queue = Queue { size_max, bytes_max, lease_ms, attempts_max, backoff_ms, ..Queue::default() };
-            queue.extra.options = options;
-            queue.tracking.keep_ms = keep_ms;
-            queue.controls.throttle.set_limits(limits);
-            queue
-        };
-        Content::Queue(match kind {
+        let settings = match kind {
             Kind::History { ttl_ms } => {
                 return Content::History(History { size_max, bytes_max, ttl_ms, ..History::default() });
             }
-            Kind::Queue { lease_ms, attempts, backoff_ms } => {
-                queue(lease_ms, attempts, backoff_ms, QueueOptions::default(), LeaseLimits::NONE, 0)
-            }
-            Kind::QueueWithOptions { lease_ms, attempts, backoff_ms, options } => {
-                queue(lease_ms, attempts, backoff_ms, options, LeaseLimits::NONE, 0)
-            }
-            Kind::QueueWithLimits { lease_ms, attempts, backoff_ms, options, limits } => {
-                queue(lease_ms.into(), attempts, backoff_ms.into(), options, limits, 0)
-            }
-            Kind::QueueWithKeep { lease_ms, attempts, backoff_ms, options, limits, keep_ms } => {
-                queue(lease_ms.into(), attempts, backoff_ms.into(), options, limits, keep_ms)
-            }
-            Kind::QueueWithGroups {
-                lease_ms,
-                attempts,
-                backoff_ms,
-                group_limit,
-                report_as,
-                limits,
-                keep_ms,
-                is_unordered,
-                group_size,
-            } => {
-                let (options, counted_from) = (QueueOptions { group_limit, report_as }, group_size.is_some().into());
-                let sharing = QueueSharing { is_unordered, group_size, counted_from, ..QueueSharing::default() };
-                Queue { sharing, ..queue(lease_ms.into(), attempts, backoff_ms.into(), options, limits, keep_ms) }
-            }
-        })
+            Kind::Queue(settings) => settings,
+        };
+        let QueueSettings { attempts: attempts_max, is_unordered, group_size, .. } = settings;
+        let (lease_ms, backoff_ms) = (settings.lease_ms.into(), settings.backoff_ms.into());
+        let mut queue = Queue { size_max, bytes_max, lease_ms, attempts_max, backoff_ms, ..Queue::default() };
+        queue.extra.options = settings.options();
+        queue.tracking.keep_ms = settings.keep_ms;
+        queue.controls.throttle.set_limits(settings.limits);
+        queue.sharing =
+            QueueSharing { is_unordered, group_size, counted_from: group_size.is_some().into(), ..queue.sharing };
+        Content::Queue(queue)
     }
 
     /// Gives a channel its settings, unless an earlier write has done so.

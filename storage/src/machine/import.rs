@@ -32,8 +32,7 @@ impl Header {
         let count = batches.len();
         for (number, ImportedBatch { publisher, time, age_ms, messages }) in (1..).zip(batches) {
             let closes = closes && number == count;
-            let append =
-                Append { settings, publisher: publisher.serial, key: None, time, delay_ms: 0, closes, messages };
+            let append = Append { closes, ..Append::new(settings, publisher.serial, time, messages) };
             history.append_at(update, &append, publisher, update.now.time.saturating_sub(age_ms))?;
         }
         self.content = Content::History(history);

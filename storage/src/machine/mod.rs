@@ -15,7 +15,7 @@
 //! | 3 | `Command::UseFormat3` | A compact log of idempotency keys (`key_log`). An append trims a history by cached byte totals (`spans`). |
 //! | 4 | `Command::UseFormat4`, or the first operation that needs it | Schedules, and a queue's *controls*: its pause, limits and totals |
 //! | 5 | `Command::UseFormat5`, or the first operation that needs it | Schedules outside their queues, the records of finished tasks, the wall clock, and whether a task's previous lease was lost |
-//! | 6 | `Command::UseFormat6` | The record of a finished task replaces older ones even if the records exceed their room. `Operation::AppendMixed` needs this format, but writes the same rows as single appends. |
+//! | 6 | `Command::UseFormat6` | The record of a finished task replaces older ones even if the records exceed their room. An append of tasks with differing delays needs this format, but writes the same rows as single appends. |
 //! | 7 | `Command::SetClock`, or the first operation that needs it | Delays and pauses on the wall clock, unordered queues, the sizes of groups, and stored schedules |
 //!
 //! A format extends an existing row only by optional last fields. Shards request format 6, and format 7 once it is needed. The rules of
@@ -23,7 +23,7 @@
 //!
 //! *Log time* is the replicated clock in the entries. A *generation* ends with each recovery of the store, which ends all leases.
 //!
-//! A **log entry** is an `entry::Entry` in postcard.
+//! A **log entry** is an `entry::Entry` in postcard. `protocol/encoding` has the layouts of its operations.
 //!
 //! A **key** is a sequence of big-endian integers. Keys that start with 0 are reserved for the replica's own state.
 //! A **value** is a record in postcard, then raw bytes if the row has any, then the CRC-32 of the key and of all that

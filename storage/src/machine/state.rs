@@ -3,6 +3,8 @@
 //! *Log time* is the clock in the entries. A *generation* is the period between two restores or recoveries, and has its own cursors. A
 //! *step* is the bounded share of background work, such as expiry, that one entry does.
 
+use std::sync::Arc;
+
 use super::append::Origin;
 use super::cache::{CHANNEL_BYTES_MAX, Channel, HeaderCache};
 use super::clock::Moment;
@@ -217,17 +219,11 @@ impl Machine {
     ) -> Result<()> {
         let admission = self.sessions.admit(from, &write, self.now.time);
         let Write { number, channel, operation, .. } = write;
-        if self.format < FORMAT_4 && operation.needs_version_10() {
-            self.format = FORMAT_4;
-        }
-        if self.format < FORMAT_5 && operation.needs_version_11() {
-            self.format = FORMAT_5;
-        }
-        if self.format < FORMAT_6 && operation.needs_version_12() {
-            self.format = FORMAT_6;
-        }
-        if self.format < FORMAT_7 && operation.needs_version_13() {
-            self.set_clock(map, None)?;
+        if self.format < FORMAT_7 {
+            match operation.format() {
+                FORMAT_7 => self.set_clock(map, None)?,
+                format => self.format = self.format.max(format),
+            }
         }
         let lease = operation.lease();
         let task = if let Operation::Cancel(task) | Operation::Run(task) = operation { Some(task) } else { None };
@@ -248,14 +244,17 @@ impl Machine {
                     self.task_records.yield_to(map, append, StoreUsage { bytes: self.totals.bytes, bytes_max })?;
                 }
                 let writer = Writer { shard: from, bytes_max };
-                let result = if operation.append_options().is_some_and(|options| options.records.is_some()) {
-                    self.append_with_records(map, (writer, channel), operation, effects)?
-                } else if let Some(postponed) = self.postpone_offer(map, &operation)? {
-                    Ok(postponed)
-                } else if let Operation::Schedule(change) = operation {
-                    stored_schedules::change(map, *change, &mut self.totals.bytes, bytes_max)?
-                } else {
-                    self.run(map, (writer, channel), operation, effects)?
+                let result = match operation.append().and_then(|append| append.options.as_ref()) {
+                    Some(options) if options.records.is_some() => {
+                        self.append_with_records(map, (writer, channel), &Arc::clone(options), operation, effects)?
+                    }
+                    Some(options) if let Some(postponed) = self.postpone_offer(map, options)? => Ok(postponed),
+                    _ => match operation {
+                        Operation::Schedule(change) => {
+                            stored_schedules::change(map, *change, &mut self.totals.bytes, bytes_max)?
+                        }
+                        _ => self.run(map, (writer, channel), operation, effects)?,
+                    },
                 };
                 self.sessions.record(from, number, result);
                 result

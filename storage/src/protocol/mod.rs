@@ -1,10 +1,13 @@
 //! The messages between shards and the *partition*, the Raft group that stores all durable histories and work queues.
 //!
-//! They are encoded with postcard, on a node and between nodes. Postcard identifies variants and fields by their position, and
-//! [`Operation`] is also stored in the log, so new variants go at the end and existing ones never change.
+//! They are encoded with postcard, on a node and between nodes. Postcard identifies variants and fields by their position, so
+//! new variants go at the end and existing ones never change. [`Operation`] and [`Kind`] are the exceptions: `encoding` maps them to fixed
+//! layouts, which the log stores too.
 
+mod append;
 mod blob;
 mod controls;
+mod encoding;
 mod import;
 mod messages;
 mod node;
@@ -15,7 +18,6 @@ mod response;
 #[cfg(test)]
 pub(crate) mod round_trips;
 mod schedules;
-mod shared;
 mod strict_keys;
 mod task_records;
 mod tasks;
@@ -26,6 +28,10 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use append::{
+    Append, AppendOptions, Feeds, ForbiddenSchedules, Quota, Record, Records, ScheduledRun, Target, TaskTerms, Terms,
+    Wait,
+};
 pub use blob::Blob;
 pub use controls::{
     Failure, LeaseLimits, Offer, Offered, Overdue, QueueActivity, QueueTotals, Rate, RunOffer, Settlement,
@@ -37,10 +43,7 @@ pub use node::{
 };
 pub use offerer::{CLOCK_STEP_MAX_MS, Offerer};
 pub use page_limit::{PAGE_BYTES, PAGE_MESSAGES, PAGE_SCALE_MAX, PageLimit};
-pub use request::{
-    Append, AppendOptions, Feeds, MixedTasks, NewTasks, Operation, Quota, Record, Records, Replacement, Request, Start,
-    Target, TaskTerms, Terms, Wait, Wanted, Write,
-};
+pub use request::{Nack, Operation, Request, Start, Wanted, Write};
 pub use response::{
     Batch, DeadLetter, Description, Page, Refusal, Response, Resume, Size, Task, TaskDetails, Waiting, Written,
 };
@@ -118,62 +121,57 @@ pub struct Settings {
 impl Settings {
     #[inline]
     pub fn is_queue(&self) -> bool {
-        !matches!(self.kind, Kind::History { .. })
+        matches!(self.kind, Kind::Queue(_))
     }
 
     pub fn keeps_records(&self) -> bool {
-        matches!(self.kind, Kind::QueueWithKeep { .. } | Kind::QueueWithGroups { keep_ms: 1.., .. })
+        matches!(self.kind, Kind::Queue(QueueSettings { keep_ms: 1.., .. }))
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    History {
-        ttl_ms: u64,
-    },
-    Queue {
-        lease_ms: u64,
-        attempts: Option<u32>,
-        backoff_ms: u64,
-    },
-    /// A queue with options. It may be used only if every replica supports this variant.
-    QueueWithOptions {
-        lease_ms: u64,
-        attempts: Option<u32>,
-        backoff_ms: u64,
-        options: QueueOptions,
-    },
-    /// The durations are `u32`, because a larger variant would enlarge every append.
-    QueueWithLimits {
-        lease_ms: u32,
-        attempts: Option<u32>,
-        backoff_ms: u32,
-        options: QueueOptions,
-        limits: LeaseLimits,
-    },
-    /// A queue that keeps a record of each finished task.
-    QueueWithKeep {
-        lease_ms: u32,
-        attempts: Option<u32>,
-        backoff_ms: u32,
-        options: QueueOptions,
-        limits: LeaseLimits,
-        keep_ms: u32,
-    },
-    /// A queue that is unordered, or limits the size of its groups. It needs storage format 7. The options are flattened, because their
-    /// padding would enlarge every append.
-    QueueWithGroups {
-        lease_ms: u32,
-        attempts: Option<u32>,
-        backoff_ms: u32,
-        group_limit: u32,
-        report_as: Option<u128>,
-        limits: LeaseLimits,
-        /// 0 if the queue keeps no records.
-        keep_ms: u32,
-        is_unordered: bool,
-        group_size: Option<NonZeroU32>,
-    },
+    History { ttl_ms: u64 },
+    Queue(QueueSettings),
+}
+
+/// The settings of a work queue. Every append has a copy, so the durations are `u32`, and [`QueueOptions`] is flattened to save its padding.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct QueueSettings {
+    pub lease_ms: u32,
+    pub attempts: Option<u32>,
+    pub backoff_ms: u32,
+    /// See [`QueueOptions::group_limit`].
+    pub group_limit: u32,
+    /// See [`QueueOptions::report_as`].
+    pub report_as: Option<u128>,
+    pub limits: LeaseLimits,
+    /// How long the record of a finished task is kept, or 0 if the queue keeps none.
+    pub keep_ms: u32,
+    pub is_unordered: bool,
+    /// The most tasks in one group.
+    pub group_size: Option<NonZeroU32>,
+}
+
+impl QueueSettings {
+    /// Returns the settings of a queue without any option.
+    pub const fn new(lease_ms: u32, attempts: Option<u32>, backoff_ms: u32) -> Self {
+        QueueSettings {
+            lease_ms,
+            attempts,
+            backoff_ms,
+            group_limit: 1,
+            report_as: None,
+            limits: LeaseLimits::NONE,
+            keep_ms: 0,
+            is_unordered: false,
+            group_size: None,
+        }
+    }
+
+    pub fn options(&self) -> QueueOptions {
+        QueueOptions { group_limit: self.group_limit, report_as: self.report_as }
+    }
 }
 
 /// A leader in one term and one node session. Requests and responses are void under any other, so a shard repeats its pending

@@ -388,7 +388,7 @@ pub enum Refusal {
     NotWaiting,
     /// A task's group has reached the queue's `group_size`.
     TaskGroupFull,
-    /// One of `NewTasks::forbidden_schedules` exists.
+    /// One of `AppendOptions::forbidden_schedules` exists.
     ScheduleName,
     /// There are [`SCHEDULES_MAX`](super::SCHEDULES_MAX) stored schedules.
     TooManySchedules,

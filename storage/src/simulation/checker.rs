@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::protocol::{Batch, ChannelKey, Cursor, Kind, Leadership, Lease, Page, Resume, Settings, Task};
+use crate::protocol::{
+    Batch, ChannelKey, Cursor, Kind, Leadership, Lease, Page, QueueSettings, Resume, Settings, Task,
+};
 
 /// A history whose limits change.
 pub(super) const RESIZED: ChannelKey = ChannelKey(1 << 50);
@@ -19,7 +21,7 @@ const ATTEMPTS: u32 = 3;
 
 pub(super) fn settings(channel: ChannelKey) -> Settings {
     let kind = match channel {
-        QUEUE => Kind::Queue { lease_ms: LEASE_MS, attempts: Some(ATTEMPTS), backoff_ms: 50 },
+        QUEUE => Kind::Queue(QueueSettings::new(LEASE_MS as u32, Some(ATTEMPTS), 50)),
         _ => Kind::History { ttl_ms: 86_400_000 },
     };
     Settings { size: if channel >= SHORT { SHORT_SIZE } else { 1 << 30 }, bytes: 1 << 40, kind }

@@ -7,7 +7,7 @@ use super::client::{Client, Reply};
 use super::shard::Load;
 use super::world::World;
 use super::{is_long, random, seeds};
-use crate::machine::tests::messages;
+use crate::machine::tests::{in_groups, messages, replace};
 use crate::protocol::*;
 
 pub(super) const SEEDS: u64 = 6;
@@ -23,8 +23,7 @@ fn limits(concurrency: u32, per_second: u32) -> LeaseLimits {
 }
 
 fn settings(limits: LeaseLimits) -> Settings {
-    let options = QueueOptions::default();
-    let kind = Kind::QueueWithLimits { lease_ms: LEASE_MS as u32, attempts: None, backoff_ms: 0, options, limits };
+    let kind = Kind::Queue(QueueSettings { limits, ..QueueSettings::new(LEASE_MS as u32, None, 0) });
     Settings { size: 1 << 30, bytes: 1 << 40, kind }
 }
 
@@ -61,23 +60,24 @@ impl Checker {
             (Operation::Pause(_), Ok(_)) => self.is_paused = true,
             (Operation::Resume, Ok(_)) => self.is_paused = false,
             (
-                Operation::Configure { settings: Settings { kind: Kind::QueueWithLimits { limits, .. }, .. }, .. },
+                Operation::Configure {
+                    settings: Settings { kind: Kind::Queue(QueueSettings { limits, .. }), .. }, ..
+                },
                 Ok(_),
             ) => {
                 if std::mem::replace(&mut self.limits, limits).rate != limits.rate {
                     self.starts.clear();
                 }
             }
-            (Operation::AppendGrouped(_, _, mut runs), Ok(Written::Appended(task))) => {
-                self.on_added(task, runs.remove(0).group, None);
+            (Operation::Append(append), Ok(Written::Appended(task))) => {
+                let AppendOptions { groups, terms, .. } = append.options();
+                let identity = if let TaskTerms::Shared(terms) = terms { terms.identity } else { None };
+                self.on_added(task, groups[0].group.clone(), identity);
             }
-            (Operation::Replace(_, mut new), Ok(Written::Appended(task))) => {
-                self.on_added(task, new.options.groups.remove(0).group, Some(new.identity));
-            }
-            (Operation::NackWithFailure { .. }, Ok(_)) => self.confirmed_nacks += 1,
+            (Operation::Nack(_), Ok(_)) => self.confirmed_nacks += 1,
             // Permitted by docs/errors.md#work-queues: `queue-full`, `lease-lost`, `no-task` and `not-waiting`.
-            (Operation::AppendGrouped(..) | Operation::Replace(..), Err(Refusal::StorageFull | Refusal::QueueFull))
-            | (Operation::NackWithFailure { .. }, Err(Refusal::LeaseLost))
+            (Operation::Append(_), Err(Refusal::StorageFull | Refusal::QueueFull))
+            | (Operation::Nack(_), Err(Refusal::LeaseLost))
             | (Operation::Run(_), Ok(_) | Err(Refusal::NoTask | Refusal::NotWaiting))
             | (Operation::Ack(_), Ok(_)) => {}
             (operation, result) => panic!("{operation:?} has the result {result:?}"),
@@ -153,11 +153,8 @@ impl Run {
         let append = Append { delay_ms, ..messages(settings(LeaseLimits::NONE), 1, 8) };
         let groups = vec![GroupRun { group: group.map(str::to_owned), count: 1 }];
         let operation = match identity.filter(|_| group.is_some()) {
-            None => Operation::AppendGrouped(append, None, groups),
-            Some(identity) => {
-                let options = AppendOptions { groups, ..AppendOptions::default() };
-                Operation::Replace(append, Box::new(Replacement { options, strict: None, identity, offer: None }))
-            }
+            None => in_groups(append, groups),
+            Some(identity) => replace(append, groups, identity, None),
         };
         self.client.write(QUEUE, operation);
     }
@@ -234,8 +231,7 @@ impl Run {
                     });
                 } else if roll < 98 {
                     let failure = Failure { time: Some(roll), stack: Some("at handler".to_owned()) };
-                    let nack =
-                        Operation::NackWithFailure { lease, delay_ms: None, is_dead: false, error: None, failure };
+                    let nack = Operation::Nack(Nack { failure: Some(failure), ..Nack::new(lease) });
                     self.client.write(QUEUE, nack);
                 }
             }

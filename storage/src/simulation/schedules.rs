@@ -8,7 +8,7 @@ use super::disk::Trip;
 use super::shard::Load;
 use super::world::World;
 use super::{is_long, random, seeds};
-use crate::machine::tests::{QUEUE as SETTINGS, messages};
+use crate::machine::tests::{QUEUE as SETTINGS, messages, replace};
 use crate::protocol::*;
 
 pub(super) const SEEDS: u64 = 6;
@@ -124,14 +124,10 @@ impl Run {
             node.pending = Some(number);
             self.offers.push((self.queues[queue], offer));
             let groups = vec![GroupRun { group: Some("schedule:a".to_owned()), count: 1 }];
-            let options = AppendOptions { groups, ..AppendOptions::default() };
             let append = Append { time: now, publisher: number, ..messages(SETTINGS, 1, 8) };
-            let replacement = Replacement { options, strict: None, identity: 1, offer: None };
-            let operation = if self.has_format_5 {
-                Operation::OfferRun(append, Box::new((offer, replacement)))
-            } else {
-                Operation::Replace(append, Box::new(Replacement { offer: Some(offer.run), ..replacement }))
-            };
+            let run =
+                if self.has_format_5 { ScheduledRun::Configured(offer) } else { ScheduledRun::InQueue(offer.run) };
+            let operation = replace(append, groups, 1, Some(run));
             self.client.write(self.queues[queue], operation);
         }
     }
@@ -143,7 +139,7 @@ impl Run {
         let offerer = node.and_then(|node| node.pending.take().and(node.offerer.as_mut())).map(|(_, offerer)| offerer);
         match result {
             Ok(Written::Offered(result)) => {
-                self.model.on_offered(queue, offer, result, operation.needs_version_11());
+                self.model.on_offered(queue, offer, result, operation.format() >= 5);
                 if let Some(offerer) = offerer {
                     offerer.on_offered(offer.run, result);
                 }

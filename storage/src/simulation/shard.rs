@@ -1,11 +1,11 @@
 //! A shard in one node session, with clients that publish, read and work on tasks.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 
 use super::Rng;
 use super::checker::{self, ARCHIVE, Checker, QUEUE, RESIZED, ReadContext, SHORT};
 use super::task_groups::{GROUPED, GroupChecker};
+use crate::machine::tests::{nack, with_strict_keys};
 use crate::protocol::{
     Append, AppendOptions, Blob, ChannelKey, Cursor, Leadership, Message, NumberedKeys, Operation, QueueCounts,
     Refusal, Request, Response, Settings, ShardAddr, Start, StrictKeys, Wanted, Write, Written,
@@ -204,18 +204,20 @@ impl Shard {
             delay_ms: 0,
             closes: false,
             messages: publish.ids.iter().map(message).collect(),
+            quota: None,
+            options: None,
         };
         let options =
-            AppendOptions { keys: publish.ids.iter().map(|id| u128::from(*id)).collect(), ..AppendOptions::default() };
+            AppendOptions { keys: publish.ids.iter().map(|id| u128::from(*id)).collect(), ..AppendOptions::NONE };
         let numbered = match publish.keys {
             Keys::Numbered(publisher) => Some(numbered_keys(publisher, &publish.ids)),
             _ => None,
         };
         let strict = StrictKeys { numbered, resent_ms: publish.is_resent.then(|| (now - publish.first_sent) as u32) };
         let operation = if strict != StrictKeys::default() {
-            Operation::AppendStrict(append, Arc::new((AppendOptions::default(), strict)))
+            with_strict_keys(append, strict)
         } else if is_keyed_batch {
-            Operation::AppendWith(append, Box::new(options))
+            Operation::Append(append.with(options))
         } else {
             Operation::Append(append)
         };
@@ -434,7 +436,7 @@ impl Shard {
                         self.write(QUEUE, Operation::Ack(task.lease), None);
                     } else if roll < 8 && (clients.load != Load::Mixed || !id.is_multiple_of(13)) {
                         checker.on_nack_sent(task.lease);
-                        self.write(QUEUE, Operation::Nack { lease: task.lease, delay_ms: None, is_dead: false }, None);
+                        self.write(QUEUE, nack(task.lease, None, false), None);
                     }
                 }
             }
@@ -475,7 +477,7 @@ impl Shard {
                     clients.retries_at = clients.retries_at.max(now + end.offset % 7 * 10);
                 }
             }
-            (Operation::AppendWith(..) | Operation::AppendStrict(..), Some(publish), Err(Refusal::KeyUsed)) => {
+            (Operation::Append(_), Some(publish), Err(Refusal::KeyUsed)) => {
                 for id in &publish.ids {
                     self.publish(now, Publish { ids: vec![*id], ..publish.clone() });
                 }
@@ -494,10 +496,10 @@ impl Shard {
             }
             (Operation::Ack(lease), _, Ok(_)) => checker.on_ack_confirmed(generation, now, lease),
             // Permitted by docs/errors.md#work-queues: `lease-lost` for a nack after its lease has ended.
-            (Operation::Nack { .. }, _, Ok(_) | Err(Refusal::LeaseLost))
+            (Operation::Nack(_), _, Ok(_) | Err(Refusal::LeaseLost))
             | (Operation::Delete | Operation::Configure { .. }, _, Ok(_)) => {}
             // Permitted by docs/errors.md#work-queues: `lease-lost` or `unknown-task` for a lease from before a recovery.
-            (Operation::Ack(_) | Operation::Nack { .. }, _, Err(Refusal::LeaseLost | Refusal::Foreign))
+            (Operation::Ack(_) | Operation::Nack(_), _, Err(Refusal::LeaseLost | Refusal::Foreign))
                 if generation > 1 => {}
             (operation, _, result) => panic!("{operation:?} has the result {result:?}"),
         }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::checker::{frame, ids};
 use super::shard::Load;
 use super::{Rng, is_long, random, seeds};
+use crate::machine::tests::{in_groups, nack_with_error};
 use crate::protocol::*;
 
 pub(super) const GROUPED: ChannelKey = ChannelKey(0);
@@ -31,13 +32,12 @@ pub(super) struct GroupChecker {
 
 impl GroupChecker {
     pub(super) fn append(&self, ids: &[u64]) -> Option<Operation> {
-        let options = QueueOptions { group_limit: self.limit, report_as: None };
-        let kind = Kind::QueueWithOptions { lease_ms: 600, attempts: None, backoff_ms: 0, options };
+        let kind = Kind::Queue(QueueSettings { group_limit: self.limit, ..QueueSettings::new(600, None, 0) });
         let messages = ids.iter().map(|id| Message { size: 1, frame: Blob(frame(*id)) }).collect();
         let settings = Settings { size: 1 << 30, bytes: 1 << 40, kind };
-        let append = Append { settings, publisher: 1, key: None, time: 0, delay_ms: 0, closes: false, messages };
+        let append = Append::new(settings, 1, 0, messages);
         let runs = ids.iter().map(|id| GroupRun { group: Some(group(*id)), count: 1 }).collect();
-        (self.open.len() < BACKLOG_MAX).then_some(Operation::AppendGrouped(append, None, runs))
+        (self.open.len() < BACKLOG_MAX).then_some(in_groups(append, runs))
     }
 
     fn add(&mut self, task: Cursor, id: u64) {
@@ -76,12 +76,7 @@ impl GroupChecker {
                 self.close(lease.task);
                 Some(Operation::Ack(lease))
             }
-            6 | 7 => Some(Operation::NackWithError {
-                lease,
-                delay_ms: Some(rng.below(200)),
-                is_dead: false,
-                error: id.to_string(),
-            }),
+            6 | 7 => Some(nack_with_error(lease, Some(rng.below(200)), false, id.to_string())),
             8 => Some(Operation::GiveBack { lease, delay_ms: 0 }),
             _ => None,
         }
@@ -89,7 +84,7 @@ impl GroupChecker {
 
     pub(super) fn on_written(&mut self, now: u64, operation: Operation, result: Result<Written, Refusal>) {
         match (operation, result) {
-            (Operation::AppendGrouped(append, ..), Ok(Written::Appended(end))) => {
+            (Operation::Append(append), Ok(Written::Appended(end))) => {
                 for (message, offset) in append.messages.iter().rev().zip((1..=end.offset).rev()) {
                     self.add(Cursor { offset, ..end }, ids(&message.frame.0)[0]);
                 }
@@ -99,8 +94,8 @@ impl GroupChecker {
                 self.deleted_at.entry(task).or_insert(now);
             }
             // Permitted by docs/errors.md#work-queues: `lease-lost` for a nack or a release after its lease has ended.
-            (Operation::AppendGrouped(..), Err(Refusal::StorageFull))
-            | (Operation::NackWithError { .. } | Operation::GiveBack { .. }, Ok(_) | Err(Refusal::LeaseLost)) => {}
+            (Operation::Append(_), Err(Refusal::StorageFull))
+            | (Operation::Nack(_) | Operation::GiveBack { .. }, Ok(_) | Err(Refusal::LeaseLost)) => {}
             (operation, result) => panic!("{operation:?} has the result {result:?}"),
         }
     }

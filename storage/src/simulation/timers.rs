@@ -13,7 +13,7 @@ use super::world::World;
 use super::{is_long, random, seeds};
 use crate::machine::tests::format_7::{EPOCH, new_tasks};
 use crate::machine::tests::stored_schedules::{delete, put, stored_offer};
-use crate::machine::tests::{QUEUE as SETTINGS, messages};
+use crate::machine::tests::{QUEUE as SETTINGS, in_groups, messages, nack};
 use crate::protocol::*;
 
 pub(super) const SEEDS: u64 = 4;
@@ -89,23 +89,12 @@ struct Run {
 
 impl Run {
     fn settings(&self) -> Settings {
-        let (group_limit, report_as, is_unordered) = (GROUP_LIMIT, None, self.is_unordered);
-        let kind = if self.has_format_7 {
-            Kind::QueueWithGroups {
-                lease_ms: LEASE_MS as u32,
-                attempts: None,
-                backoff_ms: BACKOFF_MS as u32,
-                group_limit,
-                report_as,
-                limits: LeaseLimits::NONE,
-                keep_ms: 0,
-                is_unordered,
-                group_size: (GROUP_SIZE as u32).try_into().ok(),
-            }
-        } else {
-            let options = QueueOptions { group_limit, report_as };
-            Kind::QueueWithOptions { lease_ms: LEASE_MS, attempts: None, backoff_ms: BACKOFF_MS, options }
-        };
+        let mut queue =
+            QueueSettings { group_limit: GROUP_LIMIT, ..QueueSettings::new(LEASE_MS as u32, None, BACKOFF_MS as u32) };
+        if self.has_format_7 {
+            (queue.is_unordered, queue.group_size) = (self.is_unordered, (GROUP_SIZE as u32).try_into().ok());
+        }
+        let kind = Kind::Queue(queue);
         Settings { kind, ..SETTINGS }
     }
 
@@ -143,7 +132,7 @@ impl Run {
         let operation = match wait {
             Wait::For(delay_ms) => {
                 let groups = vec![GroupRun { group: group.map(str::to_owned), count: 1 }];
-                Operation::AppendGrouped(Append { delay_ms, ..append }, None, groups)
+                in_groups(Append { delay_ms, ..append }, groups)
             }
             Wait::Until(_) => {
                 new_tasks(append, &[(group, Terms { wait, identity: (group == TIMER).then_some(1) })], None)
@@ -168,13 +157,11 @@ impl Run {
     fn on_written(&mut self, operation: Operation, result: Result<Written, Refusal>, made_at: u64) {
         let task = operation.lease().map(|lease| &mut self.tasks[self.leases[&lease]]);
         match (operation, result, task) {
-            (Operation::AppendGrouped(append, ..) | Operation::AppendTasks(append, _), ..) => {
+            (Operation::Append(append), ..) if append.options().run.is_none() => {
                 self.on_added(append.publisher as usize, result)
             }
             (Operation::Ack(_), Ok(_), Some(task)) => task.is_stored = false,
-            (Operation::Nack { .. }, Ok(_), Some(task)) => {
-                task.bounds.add(Wait::Until(EPOCH + made_at + BACKOFF_MS), 0)
-            }
+            (Operation::Nack(_), Ok(_), Some(task)) => task.bounds.add(Wait::Until(EPOCH + made_at + BACKOFF_MS), 0),
             (Operation::Postpone { wait, pauses, .. }, Ok(_), Some(task)) => {
                 task.bounds.add(wait, made_at);
                 if pauses {
@@ -190,16 +177,17 @@ impl Run {
                 ScheduleChange::Delete(name) => assert_eq!(count == 1, self.schedules.remove(&name).is_some()),
                 ScheduleChange::Defer(..) => {}
             },
-            (Operation::OfferStoredRun(_, offer), Ok(Written::Offered(Offered { after, .. })), _) => {
-                let (due, name) = (offer.0.run.due, &offer.1.group()[ScheduleDefinition::GROUP_PREFIX.len()..]);
+            (Operation::Append(append), Ok(Written::Offered(Offered { after, .. })), _) => {
+                let Some(ScheduledRun::Stored(offer, _)) = append.options().run.as_deref() else { panic!() };
+                let (due, name) = (offer.run.due, &append.options().group()[ScheduleDefinition::GROUP_PREFIX.len()..]);
                 let (created, runs) = self.schedules.get_mut(name).expect("a deleted schedule accepts an offer");
                 assert!(due <= after || due > *created && runs.insert(due), "{name} repeats or catches up {due}");
                 self.runs += u64::from(due > after);
             }
             // Permitted by docs/errors.md#work-queues: `lease-lost` for a nack or a release after its lease has ended.
-            (Operation::Nack { .. } | Operation::Postpone { .. }, Err(Refusal::LeaseLost), _)
-            | (Operation::OfferStoredRun(..), Ok(Written::Outdated | Written::OfferAgain), _)
-            | (Operation::OfferStoredRun(..) | Operation::Schedule(_), Err(Refusal::StorageFull), _)
+            (Operation::Nack(_) | Operation::Postpone { .. }, Err(Refusal::LeaseLost), _)
+            | (Operation::Append(_), Ok(Written::Outdated | Written::OfferAgain), _)
+            | (Operation::Append(_) | Operation::Schedule(_), Err(Refusal::StorageFull), _)
             | (
                 Operation::Configure { .. } | Operation::Extend { .. } | Operation::Pause(_) | Operation::Resume,
                 Ok(_),
@@ -284,7 +272,7 @@ impl Run {
             (roll @ 100.., _) => {
                 let Some((lease, _)) = self.held.pop_first() else { return };
                 match roll {
-                    ..115 => self.end_lease(Operation::Nack { lease, delay_ms: None, is_dead: false }),
+                    ..115 => self.end_lease(nack(lease, None, false)),
                     115..130 if self.has_format_7 => {
                         self.end_lease(Operation::Postpone { lease, wait, time, pauses: roll == 115 })
                     }

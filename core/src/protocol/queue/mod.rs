@@ -19,7 +19,7 @@ mod workers;
 use std::time::Duration;
 
 use ::http::{Method, StatusCode};
-use wrs_storage::protocol::{Operation, Wait};
+use wrs_storage::protocol::{Nack, Operation, Wait};
 
 use super::adapter::{Adapter, NodeEvent};
 use super::io::{AdapterTimer, Io};
@@ -62,7 +62,7 @@ fn not_confirmed() -> Problem {
 /// Adds the time to a nack or a release. Any other command stays as it is.
 fn add_time(broker: &Broker, mut command: Operation) -> Operation {
     match &mut command {
-        Operation::NackWithFailure { failure, .. } | Operation::NackUntil { failure, .. } => {
+        Operation::Nack(Nack { failure: Some(failure), .. }) => {
             failure.time = Some(broker.millis()).filter(|time| *time > 0);
         }
         Operation::Postpone { time, .. } => *time = broker.millis(),
@@ -81,9 +81,8 @@ fn check_command(io: &Io, grant: &Grant, has_api_token: bool, command: &Operatio
         }
     }
     match *command {
-        Operation::NackUntil { at, .. } | Operation::Postpone { wait: Wait::Until(at), .. } => {
-            check_due_time(io.broker, at)
-        }
+        Operation::Nack(Nack { wait: Some(Wait::Until(at)), .. })
+        | Operation::Postpone { wait: Wait::Until(at), .. } => check_due_time(io.broker, at),
         _ => Ok(()),
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ::http::Method;
 use serde_json::{Value, json};
-use wrs_storage::protocol::{Execution, Failure, Operation, Refusal, TaskInfo, TaskList, Wait, Written};
+use wrs_storage::protocol::{Execution, Failure, Nack, Operation, Refusal, TaskInfo, TaskList, Wait, Written};
 
 use super::acks::Acks;
 use super::{CONFIRM_TIMEOUT, add_time, check_command, encode, not_confirmed, tag};
@@ -116,9 +116,7 @@ fn success(operation: &Operation) -> &'static str {
         Operation::Cancel(_) | Operation::CancelAll(..) | Operation::CancelGroup(..) => CANCELLED,
         Operation::Resume => "Success: the queue is resumed.",
         Operation::Run(_) => "Success: the task has no delay any more.",
-        Operation::NackWithFailure { .. } | Operation::NackUntil { .. } => {
-            "Success: the attempt is recorded as failed."
-        }
+        Operation::Nack(_) => "Success: the attempt is recorded as failed.",
         Operation::Extend { .. } => "Success: the lease is extended.",
         Operation::Retry(_) | Operation::RetryGroup(..) => RETRIED,
         _ => "Success.",
@@ -129,7 +127,8 @@ fn confirmation(operation: &Operation) -> Option<Value> {
     match *operation {
         Operation::Postpone { wait: Wait::Until(at), pauses: true, .. } => Some(json!({"at": at, "pause": true})),
         Operation::Postpone { pauses: true, .. } => Some(json!({"pause": true})),
-        Operation::Postpone { wait: Wait::Until(at), .. } | Operation::NackUntil { at, .. } => Some(json!({"at": at})),
+        Operation::Postpone { wait: Wait::Until(at), .. }
+        | Operation::Nack(Nack { wait: Some(Wait::Until(at)), .. }) => Some(json!({"at": at})),
         _ => None,
     }
 }

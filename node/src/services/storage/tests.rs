@@ -56,8 +56,7 @@ fn store_message(scratch: &Scratch) -> Founding {
     node.show(Some(founding));
     let settings = Settings { size: 10, bytes: 1000, kind: Kind::History { ttl_ms: 1 << 30 } };
     let messages = vec![Message { size: 5, frame: Blob(Bytes::from_static(b"hello")) }];
-    let append =
-        Append { settings, publisher: 1, key: None, time: 0, delay_ms: 0, closes: false, messages: messages.into() };
+    let append = Append::new(settings, 1, 0, messages.into());
     let write = Write { number: 1, confirmed: 0, channel: CHANNEL, operation: Operation::Append(append) };
     let response = node.request(node.leadership(), Request::Write(write));
     assert!(matches!(response, Response::Written { result: Ok(_), .. }), "{response:?}");

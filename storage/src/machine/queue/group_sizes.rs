@@ -12,6 +12,7 @@ use crate::machine::keys::{self, Table};
 use crate::machine::map::{Direction, Result};
 use crate::machine::rows;
 use crate::machine::update::Update;
+use crate::protocol::ScheduledRun;
 
 fn size(update: &Update, group: GroupId) -> Result<u64> {
     Ok(rows::get(update.map, &group.key(update, Table::GroupSizes))?.unwrap_or(0))
@@ -27,9 +28,10 @@ fn change(update: &mut Update, state: &TaskState, difference: i64) -> Result<()>
 }
 
 impl Queue {
-    /// Returns whether the groups have room for the `count` tasks of an append. Those that replace a task need none.
+    /// Returns whether the groups have room for the `count` tasks of an append. The run of a schedule needs none, nor does a task that
+    /// replaces another.
     pub(super) fn groups_have_room(&self, update: &Update, parts: TaskParts, count: usize) -> Result<bool> {
-        if parts.is_run {
+        if let Some(ScheduledRun::Configured(_) | ScheduledRun::Stored(..)) = parts.options.run.as_deref() {
             // In an unordered queue, a run that waits for a retry does not block the next one, so failing runs would pile up.
             let group = parts.expand().next().and_then(|(group, _)| group).filter(|_| self.sharing.is_unordered);
             let row = group.map(|group| unordered::GroupRow::read(update.map, update.channel, GroupId::of(group)));
@@ -45,7 +47,7 @@ impl Queue {
                 Some(previous) => previous.is_some() && previous == terms.identity,
                 None => self.find_replaced(update, group.map(GroupId::of), terms)?.is_some(),
             };
-            if let Some(group) = group.or(parts.owner).filter(|_| !replaces) {
+            if let Some(group) = group.or(parts.options.owner.as_deref()).filter(|_| !replaces) {
                 *added.entry(group).or_default() += 1;
             }
         }

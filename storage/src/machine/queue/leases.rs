@@ -14,20 +14,11 @@ use crate::machine::serials::{LEASES_RECOGNIZED, Serials};
 use crate::machine::sessions::Outcome;
 use crate::machine::update::{Update, step_rows};
 use crate::machine::wall_clock::{Due, WallClock};
-use crate::protocol::{ChannelKey, DeadReason, Failure, Lease, Refusal, Task, TaskResult, Wait, Written};
+use crate::protocol::{ChannelKey, DeadReason, Failure, Lease, Nack, Refusal, Task, TaskResult, Written};
 
 const BACKOFF_MAX_MS: u64 = 900_000;
 /// If the rate limit delays the next lease by more than this, the queue's timer is set. See `keep_time_for_rate`.
 const UNTIMED_WAIT_MS: u64 = 10_000;
-
-/// A worker's report of a failed attempt.
-pub(in crate::machine) struct Nack {
-    /// Replaces the backoff.
-    pub(in crate::machine) wait: Option<Wait>,
-    pub(in crate::machine) is_dead: bool,
-    pub(in crate::machine) error: Option<String>,
-    pub(in crate::machine) failure: Failure,
-}
 
 /// What a lease refers to.
 enum Lookup {
@@ -224,14 +215,9 @@ impl Queue {
     }
 
     /// `room` limits the bytes that the error and its stack may take.
-    pub(in crate::machine) fn nack(
-        &mut self,
-        update: &mut Update,
-        lease: Lease,
-        nack: Nack,
-        room: ErrorRoom,
-    ) -> Result<Outcome> {
-        let Nack { wait, is_dead, error, failure: Failure { time, stack } } = nack;
+    pub(in crate::machine) fn nack(&mut self, update: &mut Update, nack: Nack, room: ErrorRoom) -> Result<Outcome> {
+        let Nack { lease, wait, is_dead, error, failure, .. } = nack;
+        let Failure { time, stack } = failure.unwrap_or_default();
         self.change_valid(update, lease, |queue, update, state| {
             if error.is_some() || stack.is_some() {
                 let row = ErrorRow { error: error.unwrap_or_default(), stack };
@@ -329,6 +315,7 @@ impl Queue {
     pub(super) fn expire_leases(&mut self, update: &mut Update) -> Result<()> {
         while self.counts.leased > 0 {
             let Some((key, offset)) = rows::first(update.map, &update.key(Table::Leased).all(), 1)?.pop() else {
+                debug_assert!(false, "a lease is counted, but not in the index");
                 break;
             };
             let [generation, time, _] = keys::suffix(&key);

@@ -21,7 +21,6 @@ mod waiting;
 
 pub(super) use dead::{Sweep, list_dead};
 pub(super) use errors::ErrorRoom;
-pub(super) use leases::Nack;
 pub(crate) use listing::Selection;
 pub(super) use listing::TaskReader;
 pub(super) use reports::{find_unreported, index_unreported};

@@ -9,25 +9,25 @@ use crate::machine::rows;
 use crate::machine::sessions::Outcome;
 use crate::machine::update::{Update, effort};
 use crate::machine::wall_clock::Due;
-use crate::protocol::{Append, Cursor, GroupRun, Message, Refusal, Terms, Written};
+use crate::protocol::{Append, AppendOptions, Cursor, GroupRun, Message, Refusal, TaskTerms, Terms, Wait, Written};
 
 /// The options of the tasks in one append.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 pub(in crate::machine) struct TaskParts<'a> {
-    pub(in crate::machine) groups: &'a [GroupRun],
-    /// The terms of all tasks, unless `terms` has those of each.
-    pub(in crate::machine) common: Terms,
-    pub(in crate::machine) terms: &'a [Terms],
-    /// The group whose size the tasks without one count towards.
-    pub(in crate::machine) owner: Option<&'a str>,
-    /// Whether the task is the run of a schedule, which the size of its group does not limit.
-    pub(in crate::machine) is_run: bool,
+    pub(in crate::machine) options: &'a AppendOptions,
+    pub(in crate::machine) delay_ms: u64,
 }
 
 impl<'a> TaskParts<'a> {
     /// Iterates over the group and the terms of each task, without end.
     pub(super) fn expand(self) -> impl Iterator<Item = (Option<&'a str>, Terms)> {
-        GroupRun::expand(self.groups).zip(self.terms.iter().copied().chain(std::iter::repeat(self.common)))
+        let plain = Terms { wait: Wait::For(self.delay_ms), identity: None };
+        let (first, rest) = match &self.options.terms {
+            TaskTerms::None => (&[][..], plain),
+            TaskTerms::Shared(terms) => (&[][..], *terms),
+            TaskTerms::Each(terms) => (&terms[..], plain),
+        };
+        GroupRun::expand(&self.options.groups).zip(first.iter().copied().chain(std::iter::repeat(rest)))
     }
 }
 
@@ -39,17 +39,17 @@ impl Queue {
         tasks: &[Message],
         parts: TaskParts,
     ) -> Result<std::result::Result<u64, Refusal>> {
-        let TaskParts { groups, common, .. } = parts;
+        let AppendOptions { groups, terms, .. } = parts.options;
         if tasks.iter().any(|task| u64::from(task.size) > self.bytes_max) {
             return Ok(Err(Refusal::TooLarge));
         }
         let bytes = |tasks: &[Message]| tasks.iter().map(|task| u64::from(task.size)).sum::<u64>();
         let frames = |tasks: &[Message]| tasks.iter().map(|task| task.frame.0.len() as u64).sum::<u64>();
-        let (tasks, group_charges) = if common.identity.is_some() {
+        let (tasks, group_charges) = if let TaskTerms::Shared(shared @ Terms { identity: Some(_), .. }) = *terms {
             // Each task replaces the one before it.
             let last = tasks.last().map(std::slice::from_ref).unwrap_or_default();
             let group = GroupRun::expand(groups).next().flatten();
-            if let Some(old) = self.find_replaced(update, group.map(GroupId::of), common)? {
+            if let Some(old) = self.find_replaced(update, group.map(GroupId::of), shared)? {
                 let growth = bytes(last).saturating_sub(old.state.size.into());
                 let charge = (frames(last) + group_charge(group)).saturating_sub(old.state.frame_bytes);
                 return Ok(if growth > self.bytes_max.saturating_sub(self.bytes) {
@@ -73,7 +73,7 @@ impl Queue {
     }
 
     pub(in crate::machine) fn append(&mut self, update: &mut Update, append: &Append, parts: TaskParts) -> Result<()> {
-        let (owner, is_unordered) = (parts.owner.map(GroupId::of), self.sharing.is_unordered);
+        let (owner, is_unordered) = (parts.options.owner.as_deref().map(GroupId::of), self.sharing.is_unordered);
         for (Message { size, frame }, (name, terms)) in append.messages.iter().zip(parts.expand()) {
             let due = update.wall_clock.due(terms.wait, append.time, update.now.time);
             self.last += 1;

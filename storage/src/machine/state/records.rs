@@ -9,7 +9,8 @@ use crate::machine::feeds;
 use crate::machine::map::{Map, Result};
 use crate::machine::sessions::Outcome;
 use crate::protocol::{
-    Append, Blob, ChannelKey, Cursor, Feeds, GroupRun, Kind, Message, Messages, Operation, Record, Target, Written,
+    Append, AppendOptions, Blob, ChannelKey, Cursor, Feeds, GroupRun, Kind, Message, Messages, Operation, Record,
+    Target, Written,
 };
 
 /// The serial number under which all records are published. No client has it.
@@ -37,19 +38,20 @@ fn has_backlog(map: &dyn Map, target: &Target, source: ChannelKey) -> Result<boo
 }
 
 impl Machine {
+    /// `operation` is an append with these options.
     pub(super) fn append_with_records(
         &mut self,
         map: &mut dyn Map,
         (writer, source): (Writer, ChannelKey),
-        mut operation: Operation,
+        options: &AppendOptions,
+        operation: Operation,
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome> {
-        let records = operation.append_options_mut().and_then(|options| options.records.take());
-        let feeds = operation.append_options_mut().and_then(|options| options.feeds.take());
         let before = self.headers.get(map, source)?.last();
         let time = operation.append().map_or(0, |append| append.time);
         let outcome = self.run(map, (writer, source), operation, effects)?;
-        let (Ok(Written::Appended(end)), Some(records), Some(Feeds { name, mut keys })) = (outcome, records, feeds)
+        let (Ok(Written::Appended(end)), Some(records), Some(Feeds { name, keys })) =
+            (outcome, &options.records, &options.feeds)
         else {
             return Ok(outcome);
         };
@@ -64,24 +66,20 @@ impl Machine {
             }
             let run = || GroupRun { group: Some(name.clone()), count: messages.len() as u32 };
             let groups = Vec::from_iter(target.is_grouped.then(run));
-            let Target { feed, channel, settings, quota, .. } = *target;
-            let append = Append {
-                settings,
-                publisher: FEED_WRITER,
-                key: None,
-                time,
-                delay_ms: 0,
-                closes: false,
-                messages: messages.clone(),
-            };
-            if self.run(map, (writer, channel), Operation::AppendGrouped(append, quota, groups), effects)?.is_ok() {
-                keys.retain(|key| *key != feed);
+            let append = Append::new(target.settings, FEED_WRITER, time, messages.clone());
+            let append = Append { quota: target.quota, ..append }.with(AppendOptions { groups, ..AppendOptions::NONE });
+            if self.run(map, (writer, target.channel), Operation::Append(append), effects)?.is_ok() {
                 recorded |= 1 << bit;
             }
         }
-        if !keys.is_empty() {
+        let has_records = |feed: &ChannelKey| {
+            let mut targets = records.targets.iter().zip(0..u64::BITS);
+            targets.any(|(target, bit)| target.feed == *feed && recorded >> bit & 1 == 1)
+        };
+        let waiting: Vec<_> = keys.iter().copied().filter(|feed| !has_records(feed)).collect();
+        if !waiting.is_empty() {
             self.update(map, source, effects, |_, update, effects| {
-                feeds::add(update, &name, &keys, before..end.offset, effects)
+                feeds::add(update, name, &waiting, before..end.offset, effects)
             })?;
         }
         Ok(Ok(Written::Recorded(end, recorded)))

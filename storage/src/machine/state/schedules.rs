@@ -6,22 +6,22 @@ use crate::machine::map::{Map, Result};
 use crate::machine::queue::{NamedRow, stored_schedules};
 use crate::machine::summary::{FORMAT_5, FORMAT_7};
 use crate::protocol::{
-    ChannelKey, LastRun, Operation, RunState, ScheduleDefinition, SchedulePosition, ScheduleQuery, StoredSchedule,
-    Written,
+    AppendOptions, ChannelKey, LastRun, RunState, ScheduleDefinition, SchedulePosition, ScheduleQuery, ScheduledRun,
+    StoredSchedule, Written,
 };
 
 impl Machine {
     /// Returns the result of an offer that must be repeated, because it could repeat a run or meet a stored schedule if it were applied now.
     #[inline]
-    pub(super) fn postpone_offer(&mut self, map: &mut dyn Map, operation: &Operation) -> Result<Option<Written>> {
-        let is_postponed = match operation {
-            Operation::OfferRun(_, offer) if self.take_over(map, offer.1.group())? => {
+    pub(super) fn postpone_offer(&mut self, map: &mut dyn Map, options: &AppendOptions) -> Result<Option<Written>> {
+        let is_postponed = match options.run.as_deref() {
+            Some(ScheduledRun::Configured(_)) if self.take_over(map, options.group())? => {
                 return Ok(Some(Written::TakenOver));
             }
-            Operation::OfferRun(..) | Operation::OfferStoredRun(..) => !self.schedule_import.start(map)?,
-            // This kind of offer is from format 4, and would only see its queue's row.
-            Operation::Replace(_, replacement) => replacement.offer.is_some() && self.format >= FORMAT_5,
-            _ => false,
+            Some(ScheduledRun::Configured(_) | ScheduledRun::Stored(..)) => !self.schedule_import.start(map)?,
+            // It would only see its queue's row.
+            Some(ScheduledRun::InQueue(_)) => self.format >= FORMAT_5,
+            None => false,
         };
         Ok(is_postponed.then_some(Written::OfferAgain))
     }

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use super::{HISTORY, QUEUE, Rows, fails_with, messages, wanted};
+use super::{HISTORY, QUEUE, Rows, fails_with, for_feeds, messages, nack, wanted};
 
 use crate::machine::map::Result;
 use crate::machine::serials::LEASES_RECOGNIZED;
@@ -142,7 +142,7 @@ impl Store {
     /// Returns a queue whose tasks have all died.
     fn with_dead_letters(count: usize, size: u32) -> (Self, Vec<Task>) {
         let mut store = Store::new();
-        let kind = Kind::Queue { lease_ms: 1_000, attempts: Some(1), backoff_ms: 0 };
+        let kind = Kind::Queue(QueueSettings::new(1_000, Some(1), 0));
         store.append(messages(Settings { kind, ..QUEUE }, count, size)).unwrap();
         let mut tasks = Vec::new();
         while tasks.len() < count {
@@ -297,7 +297,7 @@ fn retrying_and_discarding_all_take_effect_at_once_and_finish_in_steps() {
     let Task { lease, attempt, .. } = store.lease(1).remove(0);
     assert_eq!((lease.task.offset, lease.serial, attempt), (1, 2, 1));
     assert!(store.counts()[1] > STEP_ROWS as u64);
-    store.write(Operation::Nack { lease, delay_ms: None, is_dead: true }).unwrap();
+    store.write(nack(lease, None, true)).unwrap();
     assert_eq!(store.write(Operation::Discard(None)), Ok(Written::Count(1)));
     store.settle();
     assert_eq!(store.counts(), [5_998, 0, 0, 0]);
@@ -327,11 +327,11 @@ fn tasks_go_out_in_order_while_many_delays_end() {
 #[test]
 fn backoff_doubles_up_to_15_minutes() {
     let mut store = Store::new();
-    let kind = Kind::Queue { lease_ms: 1_000, attempts: None, backoff_ms: 1_000 };
+    let kind = Kind::Queue(QueueSettings::new(1_000, None, 1_000));
     store.append(messages(Settings { kind, ..QUEUE }, 1, 1)).unwrap();
     for seconds in [1, 2, 4, 8, 16, 32, 64, 128, 256, 512].into_iter().chain([900; 70]) {
         let lease = store.lease(1)[0].lease;
-        store.write(Operation::Nack { lease, delay_ms: None, is_dead: false }).unwrap();
+        store.write(nack(lease, None, false)).unwrap();
         store.time += seconds * 1_000;
         assert_eq!(store.lease(1), []);
         store.time += 1;
@@ -350,15 +350,16 @@ impl Store {
 
     /// Makes a leased task ready at once.
     fn give_back(&mut self, lease: Lease) {
-        self.write(Operation::Nack { lease, delay_ms: Some(0), is_dead: false }).unwrap();
+        self.write(nack(lease, Some(0), false)).unwrap();
     }
 
     /// Checks that every use of a lease is refused, and changes no row.
     #[track_caller]
     fn refuses(&mut self, lease: Lease, refusal: Refusal) {
         let rows = self.map.rows.clone();
-        let nack = Operation::Nack { lease, delay_ms: None, is_dead: true };
-        for operation in [Operation::Ack(lease), nack, Operation::Extend { lease, lease_ms: Some(1_000) }] {
+        for operation in
+            [Operation::Ack(lease), nack(lease, None, true), Operation::Extend { lease, lease_ms: Some(1_000) }]
+        {
             assert_eq!(self.write(operation), Err(refusal), "{lease:?}");
         }
         self.write(Operation::Release(vec![lease])).unwrap();
@@ -372,8 +373,8 @@ fn a_guessed_lease_changes_nothing() {
     store.set_lease_key(1);
     store.append(messages(QUEUE, 5, 1)).unwrap();
     let leases: Vec<Lease> = store.lease(4).iter().map(|task| task.lease).collect();
-    store.write(Operation::Nack { lease: leases[1], delay_ms: None, is_dead: true }).unwrap();
-    store.write(Operation::Nack { lease: leases[2], delay_ms: Some(9_000), is_dead: false }).unwrap();
+    store.write(nack(leases[1], None, true)).unwrap();
+    store.write(nack(leases[2], Some(9_000), false)).unwrap();
     store.reopen();
     assert_eq!(store.counts(), [1, 1, 2, 1]);
     let own = leases[0];
@@ -428,7 +429,7 @@ fn leases_from_before_the_key_stay_valid() {
 fn a_late_ack_works_with_any_recent_lease() {
     let mut store = Store::new();
     store.set_lease_key(1);
-    let kind = Kind::Queue { lease_ms: 1_000, attempts: None, backoff_ms: 0 };
+    let kind = Kind::Queue(QueueSettings::new(1_000, None, 0));
     store.append(messages(Settings { kind, ..QUEUE }, 1, 1)).unwrap();
     let attempt = |_| {
         let lease = store.lease(1)[0].lease;
@@ -598,7 +599,7 @@ fn messages_wait_for_a_feed_until_it_has_copied_them() {
     let settings = Settings { size: 4, ..HISTORY };
     let append = |store: &mut Store, channel, count| {
         let feeds = Feeds { name: "room:a".to_owned(), keys: vec![FEED] };
-        let operation = Operation::AppendForFeeds(messages(settings, count, 10), None, feeds);
+        let operation = for_feeds(messages(settings, count, 10), feeds);
         let Ok(Written::Appended(end)) = store.write_to(channel, operation) else { panic!() };
         end
     };
@@ -657,7 +658,7 @@ fn lower_history_limits_apply_at_once_and_rows_are_deleted_in_steps() {
 fn lower_queue_limits_refuse_new_tasks_and_delete_none() {
     let mut store = Store::new();
     store.append(messages(QUEUE, 5, 10)).unwrap();
-    let kind = Kind::Queue { lease_ms: 1_000, attempts: Some(1), backoff_ms: 0 };
+    let kind = Kind::Queue(QueueSettings::new(1_000, Some(1), 0));
     configure(&mut store, 1, Settings { size: 2, kind, ..QUEUE });
     assert_eq!(store.append(messages(QUEUE, 1, 10)), Err(Refusal::QueueFull));
     assert_eq!(store.lease(1).len(), 1);
@@ -687,7 +688,9 @@ fn a_quota_limits_the_channels_of_its_group_together() {
         };
         result.map(drop)
     };
-    let append = |group| Operation::AppendWithin(messages(HISTORY, 1, 4_000), Quota { group, bytes_max: 10_000 });
+    let append = |group| {
+        Operation::Append(Append { quota: Some(Quota { group, bytes_max: 10_000 }), ..messages(HISTORY, 1, 4_000) })
+    };
     write(1, Operation::Append(messages(HISTORY, 1, 4_000))).unwrap();
     write(1, Operation::JoinGroup(7)).unwrap();
     assert_eq!(

@@ -1,11 +1,10 @@
 //! Budgets for what an append costs the leader and the machine, with many channels, full histories and frequent checkpoints.
 
 use std::cell::Cell;
-use std::sync::Arc;
 
 use allocation_counter::{measure, opt_out};
 
-use super::{HISTORY, Rows, messages};
+use super::{HISTORY, Rows, messages, with_strict_keys};
 use crate::leader::Leader;
 use crate::machine::cache::CHANNEL_BYTES_MAX;
 use crate::machine::map::Result;
@@ -141,7 +140,7 @@ fn check(budget: Budget, operation: impl Fn(u64, Append) -> Operation) {
 fn numbered(append: Append, publisher: u64, floor: u64, sequence: u64) -> Operation {
     let numbered = NumberedKeys { publisher: publisher.into(), floor, sequences: [sequence][..].into() };
     let strict = StrictKeys { numbered: Some(numbered), resent_ms: None };
-    Operation::AppendStrict(append, Arc::new((AppendOptions::default(), strict)))
+    with_strict_keys(append, strict)
 }
 
 #[test]

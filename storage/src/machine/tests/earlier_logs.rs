@@ -1,7 +1,7 @@
 //! Cursors from before a restore or a recovery.
 
 use super::cases::{CHANNEL, Store};
-use super::{HISTORY, QUEUE, messages};
+use super::{HISTORY, QUEUE, for_feeds, messages, nack};
 use crate::machine::sessions::Outcome;
 use crate::machine::*;
 use crate::protocol::*;
@@ -62,7 +62,7 @@ impl Store {
 
     fn add_for_feed(&mut self, count: usize) -> Cursor {
         let feeds = Feeds { name: "room:1".into(), keys: vec![FEED] };
-        self.add(Operation::AppendForFeeds(messages(HISTORY, count, 1), None, feeds))
+        self.add(for_feeds(messages(HISTORY, count, 1), feeds))
     }
 }
 
@@ -71,7 +71,7 @@ fn a_task_keeps_the_cursors_of_all_earlier_generations() {
     let mut store = Store::new();
     let [retried, discarded, first] = [(); 3].map(|()| store.add_task());
     for Task { lease, .. } in store.lease(2) {
-        store.write(Operation::Nack { lease, delay_ms: None, is_dead: true }).unwrap();
+        store.write(nack(lease, None, true)).unwrap();
     }
     store.restore();
     let second = store.add_task();

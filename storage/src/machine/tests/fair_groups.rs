@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::cases::{CHANNEL, Store};
 use super::format_7::{EPOCH, HOUR_MS, NewTask, grouped, new_tasks, plain, replacing};
-use super::{fails_with, messages};
+use super::{fails_with, messages, nack};
 use crate::machine::Selection;
 use crate::machine::keys::Space;
 use crate::machine::update::STEP_ROWS;
@@ -184,11 +184,11 @@ impl Run {
     }
 
     fn end_lease(&mut self, lease: Lease) {
-        let (wait, now, failure) = (self.wait(), self.store.wall_time(), Failure::default());
+        let (wait, now) = (self.wait(), self.store.wall_time());
         let (operation, wait) = match (self.rng.below(8), wait) {
-            (0, _) => (Operation::Nack { lease, delay_ms: None, is_dead: self.rng.chance(30) }, Wait::NONE),
+            (0, _) => (nack(lease, None, self.rng.chance(30)), Wait::NONE),
             (1, _) => (Operation::Extend { lease, lease_ms: None }, Wait::NONE),
-            (2 | 3, Wait::Until(at)) => (Operation::NackUntil { lease, at, error: None, failure, quota: None }, wait),
+            (2 | 3, Wait::Until(_)) => (Operation::Nack(Nack { wait: Some(wait), ..Nack::new(lease) }), wait),
             (2 | 3, _) => (Operation::Postpone { lease, wait, time: now, pauses: false }, wait),
             _ => {
                 self.model.tasks.remove(&lease.task.offset);
@@ -416,7 +416,7 @@ fn a_backlog_and_its_retries_do_not_delay_another_group() {
     let (mut store, settings) = (Store::in_format_7(), grouped(true, u32::MAX, 0));
     store.add_tasks(settings, &vec![plain(Some("big"), Wait::NONE); 50_000]).unwrap();
     for Task { lease, .. } in store.lease(100) {
-        store.write(Operation::Nack { lease, delay_ms: None, is_dead: false }).unwrap();
+        store.write(nack(lease, None, false)).unwrap();
     }
     // The retries wait at first, and are then ready.
     for (millis, delayed) in [(0, 100), (500, 0)] {

@@ -1,14 +1,13 @@
 //! The key log and the trimming by spans, across the switch to format 3, restarts and backups.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use proptest::prelude::RngExt;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 
 use super::cases::{CHANNEL, Store};
 use super::replicas::Replicas;
-use super::{HISTORY, Rows, fails_with, messages, wanted};
+use super::{HISTORY, Rows, fails_with, messages, wanted, with_strict_keys};
 use crate::machine::idempotency::KEY_CHARGE;
 use crate::machine::{Command, Export, StoreError};
 use crate::mutants::Mutant;
@@ -52,8 +51,7 @@ impl KeyModel {
         let strict = StrictKeys { numbered: None, resent_ms };
         let first_attempt_age = strict.first_attempt_age_ms();
         let may_be_evicted = first_attempt_age.zip(self.evicted).is_some_and(|(age, time)| now - time <= age);
-        let result =
-            replicas.write(CHANNEL, Operation::AppendStrict(keyed(number), Arc::new((Default::default(), strict))));
+        let result = replicas.write(CHANNEL, with_strict_keys(keyed(number), strict));
         match (self.window.iter().find(|key| key.0 == number), result) {
             (Some((_, offset, _)), Ok(Written::Appended(end))) => assert_eq!(end.offset, *offset),
             (None, Err(Refusal::OutcomeUnknown)) => assert!(resent_ms.is_some() && self.window.len() == KEY_LIMIT),
@@ -256,8 +254,8 @@ fn the_storage_format_is_stable() {
     }
     for (sequence, channel) in [(3, CHANNEL), (4, ChannelKey(7))] {
         let numbered = NumberedKeys { publisher: 6, floor: 2, sequences: [sequence][..].into() };
-        let options = (AppendOptions::default(), StrictKeys { numbered: Some(numbered), resent_ms: None });
-        store.write_to(channel, Operation::AppendStrict(messages(HISTORY, 1, 1), Arc::new(options))).unwrap();
+        let strict = StrictKeys { numbered: Some(numbered), resent_ms: None };
+        store.write_to(channel, with_strict_keys(messages(HISTORY, 1, 1), strict)).unwrap();
     }
     store.reopen();
     for space in [1, 3, 8, 9, 10, 11] {

@@ -2,7 +2,7 @@
 
 use super::cases::{CHANNEL, Store};
 use super::format_3::back_up;
-use super::{QUEUE, Rows, messages};
+use super::{QUEUE, Rows, in_groups, messages, replace};
 use crate::machine::header::Content;
 use crate::machine::{Command, Machine, header_row};
 use crate::protocol::*;
@@ -11,15 +11,14 @@ fn runs(count: usize) -> Vec<GroupRun> {
     vec![GroupRun { group: Some("g".to_owned()), count: count as u32 }]
 }
 
-pub(super) fn replacement(offer: Option<Offer>) -> Operation {
-    let options = AppendOptions { groups: runs(1), ..AppendOptions::default() };
-    Operation::Replace(messages(QUEUE, 1, 1), Box::new(Replacement { options, strict: None, identity: 5, offer }))
+pub(super) fn replacement(run: Option<ScheduledRun>) -> Operation {
+    replace(messages(QUEUE, 1, 1), runs(1), 5, run)
 }
 
 fn hourly_limit() -> Operation {
     let rate = Some(Rate { count: 1.try_into().unwrap(), period_ms: 3_600_000.try_into().unwrap() });
-    let (options, limits) = (QueueOptions::default(), LeaseLimits { concurrency: 3.try_into().ok(), rate });
-    let kind = Kind::QueueWithLimits { lease_ms: 1_000, attempts: None, backoff_ms: 0, options, limits };
+    let limits = LeaseLimits { concurrency: 3.try_into().ok(), rate };
+    let kind = Kind::Queue(QueueSettings { limits, ..QueueSettings::new(1_000, None, 0) });
     Operation::Configure { revision: 1, settings: Settings { kind, ..QUEUE } }
 }
 
@@ -50,7 +49,7 @@ impl Store {
 #[test]
 fn a_long_group_keeps_its_order_through_the_upgrade_and_a_restore() {
     let mut store = Store::new();
-    let add = |count| Operation::AppendGrouped(messages(QUEUE, count, 1), None, runs(count));
+    let add = |count| in_groups(messages(QUEUE, count, 1), runs(count));
     store.write(add(30)).unwrap();
     let mut done = store.work(2);
     store.apply(Some(Command::UseFormat4));
@@ -70,7 +69,7 @@ fn a_long_group_keeps_its_order_through_the_upgrade_and_a_restore() {
 fn a_task_of_a_short_group_costs_three_reads_and_no_scan_of_the_blocked_tasks() {
     let mut store = Store::new();
     store.apply(Some(Command::UseFormat4));
-    store.write(Operation::AppendGrouped(messages(QUEUE, 4, 1), None, runs(4))).unwrap();
+    store.write(in_groups(messages(QUEUE, 4, 1), runs(4))).unwrap();
     store.map.reads.set(0);
     store.map.gets.set(0);
     assert_eq!(store.work(9), [1, 2, 3, 4]);
@@ -127,9 +126,9 @@ fn the_storage_format_is_stable() {
     let lease = store.lease(1)[0].lease;
     let failure = Failure { time: Some(6), stack: Some("s".to_owned()) };
     for operation in [
-        Operation::NackWithFailure { lease, delay_ms: None, is_dead: false, error: Some("e".to_owned()), failure },
+        Operation::Nack(Nack { error: Some("e".to_owned()), failure: Some(failure), ..Nack::new(lease) }),
         Operation::Run(lease.task),
-        replacement(Some(Offer { due: 8, definition: 2, since: 7, resets: None })),
+        replacement(Some(ScheduledRun::InQueue(Offer { due: 8, definition: 2, since: 7, resets: None }))),
         hourly_limit(),
         Operation::Resume,
         Operation::Pause(QUEUE),

@@ -26,15 +26,14 @@ impl Store {
 
 /// An offer in format 4, by a node that has had the definition since `since`.
 fn old_offer(due: u64, since: u64) -> Operation {
-    replacement(Some(Offer { due, definition: 1, since, resets: None }))
+    replacement(Some(ScheduledRun::InQueue(Offer { due, definition: 1, since, resets: None })))
 }
 
 /// An offer of a schedule that has a run every 10 ms, by a node that has just started.
 fn offer(due: u64, definition: u64, settlement: Option<Settlement>) -> Operation {
-    let Operation::Replace(append, replacement) = replacement(None) else { panic!() };
     let run = Offer { due, definition, since: due + 1, resets: None };
     let offer = RunOffer { run, upcoming: [due + 10, due + 20], settlement };
-    Operation::OfferRun(append, Box::new((offer, *replacement)))
+    replacement(Some(ScheduledRun::Configured(offer)))
 }
 
 fn offered(after: u64, has_replaced: bool) -> Result<Written, Refusal> {
@@ -43,7 +42,7 @@ fn offered(after: u64, has_replaced: bool) -> Result<Written, Refusal> {
 
 #[test]
 fn a_lease_says_whether_the_last_attempt_ended_without_a_nack() {
-    let settings = Settings { kind: Kind::Queue { lease_ms: 1_000, attempts: Some(7), backoff_ms: 1 }, ..QUEUE };
+    let settings = Settings { kind: Kind::Queue(QueueSettings::new(1_000, Some(7), 1)), ..QUEUE };
     let mut store = Store::new();
     store.append(messages(settings, 1, 1)).unwrap();
     store.lease_again();
@@ -54,7 +53,7 @@ fn a_lease_says_whether_the_last_attempt_ended_without_a_nack() {
 
     let nack = |lease| {
         let failure = Failure { time: Some(1), stack: None };
-        Some(Operation::NackWithFailure { lease, delay_ms: None, is_dead: false, error: None, failure })
+        Some(Operation::Nack(Nack { failure: Some(failure), ..Nack::new(lease) }))
     };
     let expire = |_| None;
     let give_back = |lease| Some(Operation::GiveBack { lease, delay_ms: 5 });
@@ -127,7 +126,7 @@ fn the_greatest_last_run_of_all_queues_is_imported_in_steps() {
 fn an_import_keeps_the_definition_of_a_queue_that_has_had_no_run_yet() {
     let mut store = Store::new();
     let earlier = Offer { due: 20, definition: 7, since: 0, resets: None };
-    store.write_to(ChannelKey(u64::MAX), replacement(Some(earlier))).unwrap();
+    store.write_to(ChannelKey(u64::MAX), replacement(Some(ScheduledRun::InQueue(earlier)))).unwrap();
     store.write(old_offer(20, 25)).unwrap();
     assert_eq!(store.write(offer(30, 1, None)), offered(25, false));
 }

@@ -1,7 +1,7 @@
 //! What format 6 changes, at sizes that cross the limits of an eviction and of a page. `task_records` checks random runs.
 
 use super::cases::{CHANNEL, Store};
-use super::{keeping, messages};
+use super::{in_groups, keeping, messages, nack, replace};
 use crate::machine::update::STEP_ROWS;
 use crate::machine::{Command, Selection};
 use crate::protocol::*;
@@ -20,8 +20,7 @@ impl Store {
     /// Adds tasks to a queue with `keep`, and returns the last one.
     fn add_kept(&mut self, count: usize, size: u32, group: Option<&str>) -> Cursor {
         let groups = vec![GroupRun { group: group.map(str::to_owned), count: count as u32 }];
-        let options = Box::new(AppendOptions { groups, ..AppendOptions::default() });
-        let outcome = self.write(Operation::AppendWith(messages(keeping(DAY_MS), count, size), options));
+        let outcome = self.write(in_groups(messages(keeping(DAY_MS), count, size), groups));
         let Ok(Written::Appended(last)) = outcome else { panic!("{outcome:?}") };
         last
     }
@@ -68,7 +67,7 @@ impl Store {
         self.time += minutes * MINUTE_MS;
         self.add_kept(1, 1, None);
         let lease = self.lease(1)[0].lease;
-        self.write(Operation::Nack { lease, delay_ms: Some(DAY_MS.into()), is_dead: false }).unwrap();
+        self.write(nack(lease, Some(DAY_MS.into()), false)).unwrap();
         self.failing_minutes()
     }
 }
@@ -146,26 +145,24 @@ fn a_queue_is_failing_until_a_task_succeeds_or_no_attempt_fails_for_an_hour() {
 #[test]
 fn mixed_tasks_leave_the_same_rows_as_single_appends() {
     let [mut joined, mut single] = [Command::UseFormat5, Command::UseFormat6].map(Store::in_format);
-    let mut mixed = MixedTasks { options: AppendOptions::default(), strict: None, terms: Vec::new() };
+    let (mut groups, mut terms) = (Vec::new(), Vec::new());
     for number in 0..105 {
         let group = [Some("a"), Some("a"), Some("b"), None, Some("a")][number % 5];
         let identity = group.and([Some(1), Some(1), Some(1), None, Some(2), Some(2), Some(1)][number % 7]);
         let delay_ms = [MINUTE_MS, 0, 5][number % 3];
-        GroupRun::push(&mut mixed.options.groups, group);
-        mixed.terms.push(TaskTerms { delay_ms, identity });
+        GroupRun::push(&mut groups, group);
+        terms.push(Terms { wait: Wait::For(delay_ms), identity });
 
         let append = Append { delay_ms, ..messages(keeping(DAY_MS), 1, 1) };
-        let mut options = AppendOptions::default();
-        GroupRun::push(&mut options.groups, group);
+        let groups = vec![GroupRun { group: group.map(str::to_owned), count: 1 }];
         let operation = match identity {
-            Some(identity) => {
-                Operation::Replace(append, Box::new(Replacement { options, strict: None, identity, offer: None }))
-            }
-            None => Operation::AppendWith(append, Box::new(options)),
+            Some(identity) => replace(append, groups, identity, None),
+            None => in_groups(append, groups),
         };
         single.write(operation).unwrap();
     }
-    joined.write(Operation::AppendMixed(messages(keeping(DAY_MS), 105, 1), Box::new(mixed))).unwrap();
+    let options = AppendOptions { groups, terms: TaskTerms::Each(terms), ..AppendOptions::NONE };
+    joined.write(Operation::Append(messages(keeping(DAY_MS), 105, 1).with(options))).unwrap();
     assert_eq!(joined.machine.format(), 6);
     assert!(single.machine.size(&single.map, CHANNEL).unwrap().messages < 105, "no task was replaced");
     assert_eq!(joined.machine.task_record_totals(), single.machine.task_record_totals());

@@ -4,10 +4,10 @@ use std::num::NonZeroU32;
 
 use super::cases::{CHANNEL, Store};
 use super::stored_schedules::{put, stored_offer};
-use super::{QUEUE, fails_with, messages};
+use super::{QUEUE, fails_with, in_groups, messages, nack, unhex};
 use crate::machine::sessions::Outcome;
 use crate::machine::update::STEP_ROWS;
-use crate::machine::{ClockReading, Command, Effect, generation_entry};
+use crate::machine::{ClockReading, Command, Effect, Entry, generation_entry};
 use crate::mutants::Mutant;
 use crate::protocol::*;
 
@@ -17,17 +17,9 @@ pub(super) const HOUR_MS: u64 = 3_600_000;
 
 /// A queue with leases of a second, three attempts and a backoff of 100 ms. A `group_size` of 0 is no limit.
 pub(crate) fn grouped(is_unordered: bool, group_limit: u32, group_size: u32) -> Settings {
-    let kind = Kind::QueueWithGroups {
-        lease_ms: 1_000,
-        attempts: Some(3),
-        backoff_ms: 100,
-        group_limit,
-        report_as: None,
-        limits: LeaseLimits::NONE,
-        keep_ms: 0,
-        is_unordered,
-        group_size: NonZeroU32::new(group_size),
-    };
+    let group_size = NonZeroU32::new(group_size);
+    let kind =
+        Kind::Queue(QueueSettings { group_limit, is_unordered, group_size, ..QueueSettings::new(1_000, Some(3), 100) });
     Settings { kind, ..QUEUE }
 }
 
@@ -35,12 +27,12 @@ pub(crate) fn grouped(is_unordered: bool, group_limit: u32, group_size: u32) -> 
 pub(crate) type NewTask<'a> = (Option<&'a str>, Terms);
 
 pub(crate) fn new_tasks(append: Append, tasks: &[NewTask], owner: Option<&str>) -> Operation {
-    let mut new = NewTasks { owner: owner.map(str::to_owned), ..NewTasks::default() };
-    for (group, terms) in tasks {
-        GroupRun::push(&mut new.options.groups, *group);
-        new.terms.push(*terms);
+    let mut options = AppendOptions { owner: owner.map(str::to_owned), ..AppendOptions::NONE };
+    for (group, _) in tasks {
+        GroupRun::push(&mut options.groups, *group);
     }
-    Operation::AppendTasks(append, Box::new(new))
+    options.terms = TaskTerms::new(tasks.iter().map(|(_, terms)| *terms).collect(), &options.groups);
+    Operation::Append(append.with(options))
 }
 
 pub(super) fn plain(group: Option<&str>, wait: Wait) -> NewTask<'_> {
@@ -170,7 +162,7 @@ fn a_timer_replaces_any_task_that_waits() {
         assert_eq!(set(&mut store, Wait::For(5_000)), only_timer(EPOCH + 200), "a delay postpones nothing");
 
         let release = |lease| Operation::Postpone { lease, wait: Wait::For(50), time: 0, pauses: false };
-        let fail = |lease| Operation::Nack { lease, delay_ms: None, is_dead: false };
+        let fail = |lease| nack(lease, None, false);
         for ending in [release, fail] {
             assert_eq!(set(&mut store, Wait::Until(0)), (TaskStatus::Ready, [1, 0, 0, 0]));
             let lease = store.lease(1)[0].lease;
@@ -231,7 +223,7 @@ fn stored_delays_keep_what_is_left_when_the_nodes_first_agree() {
     }
     for (group, delay_ms) in [("a", 0), ("a", 9_000), ("b", 0), ("b", 500)] {
         let groups = vec![GroupRun { group: Some(group.to_owned()), count: 1 }];
-        store.write(Operation::AppendGrouped(delayed(delay_ms), None, groups)).unwrap();
+        store.write(in_groups(delayed(delay_ms), groups)).unwrap();
     }
     store.apply(Some(Command::SetClock(Some(ClockReading { offset: EPOCH - HOUR_MS, error_ms: None }))));
     store.pass(1_000);
@@ -277,18 +269,16 @@ fn the_storage_format_is_stable() {
     store.add_tasks(settings, &[plain(Some("a"), Wait::NONE); 3]).unwrap();
     let [first, second] = store.lease(2).try_into().unwrap();
     let tasks = [replacing("b", Wait::NONE), (Some("b"), Terms { wait: Wait::NONE, identity: Some(2) })];
+    store.write(new_tasks(messages(settings, 2, 1), &tasks, None)).unwrap();
+    // The file has these tasks in a newer layout than they need, which must be read as the same entry.
+    let stored = include_str!("format-7.txt").lines().nth(1).unwrap();
+    assert_eq!(Entry::decode(&unhex(&stored["entry ".len()..])).unwrap(), Entry::decode(&store.last_entry).unwrap());
+    text += &format!("{stored}\n");
     let deferral = Deferral { until: 9, refused: Offer { due: 1, definition: 2, since: 3, resets: None }, reported: 4 };
     for operation in [
-        new_tasks(messages(settings, 2, 1), &tasks, None),
         new_tasks(messages(settings, 1, 1), &[plain(None, Wait::Until(EPOCH + 5))], Some("user")),
         Operation::Postpone { lease: first.lease, wait: Wait::For(7), time: EPOCH, pauses: true },
-        Operation::NackUntil {
-            lease: second.lease,
-            at: EPOCH + 9,
-            error: None,
-            failure: Failure::default(),
-            quota: None,
-        },
+        Operation::Nack(Nack { wait: Some(Wait::Until(EPOCH + 9)), ..Nack::new(second.lease) }),
         Operation::PauseFor { settings, duration_ms: 30, time: EPOCH },
         put("s", 10, 5),
         stored_offer("s", 1, 10, 5, 12),

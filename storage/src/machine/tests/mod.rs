@@ -14,6 +14,7 @@ mod model;
 mod publishers;
 mod random;
 mod records;
+mod released_logs;
 mod removed_rows;
 mod replay;
 mod replicas;
@@ -25,39 +26,54 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::mutants::{self, Mutant};
-use crate::protocol::{Append, Blob, Kind, LeaseLimits, Message, QueueOptions, Settings, Start, Wanted};
+use crate::protocol::*;
 
 pub(crate) type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
 pub(crate) const HISTORY: Settings =
     Settings { size: u64::MAX, bytes: u64::MAX, kind: Kind::History { ttl_ms: 1 << 40 } };
-pub(crate) const QUEUE: Settings = Settings {
-    size: u64::MAX,
-    bytes: u64::MAX,
-    kind: Kind::Queue { lease_ms: 30_000, attempts: Some(5), backoff_ms: 1_000 },
-};
+pub(crate) const QUEUE: Settings =
+    Settings { size: u64::MAX, bytes: u64::MAX, kind: Kind::Queue(QueueSettings::new(30_000, Some(5), 1_000)) };
 
 /// A queue with leases of a second and two attempts. With a `keep_ms` of 0, it has no records.
 pub(crate) fn keeping(keep_ms: u32) -> Settings {
-    let (options, limits) = (QueueOptions::default(), LeaseLimits::NONE);
-    Settings {
-        kind: Kind::QueueWithKeep { lease_ms: 1_000, attempts: Some(2), backoff_ms: 0, options, limits, keep_ms },
-        ..QUEUE
-    }
+    Settings { kind: Kind::Queue(QueueSettings { keep_ms, ..QueueSettings::new(1_000, Some(2), 0) }), ..QUEUE }
 }
 
 /// Returns an append of `count` messages of `size` bytes.
 pub(crate) fn messages(settings: Settings, count: usize, size: u32) -> Append {
     let message = Message { size, frame: Blob(vec![b'x'; size as usize].into()) };
-    Append {
-        settings,
-        publisher: 7,
-        key: None,
-        time: 9,
-        delay_ms: 0,
-        closes: false,
-        messages: vec![message; count].into(),
-    }
+    Append::new(settings, 7, 9, vec![message; count].into())
+}
+
+pub(crate) fn in_groups(append: Append, groups: Vec<GroupRun>) -> Operation {
+    Operation::Append(append.with(AppendOptions { groups, ..AppendOptions::NONE }))
+}
+
+pub(crate) fn with_strict_keys(append: Append, strict: StrictKeys) -> Operation {
+    Operation::Append(append.with(AppendOptions { strict: Some(strict), ..AppendOptions::NONE }))
+}
+
+pub(crate) fn for_feeds(append: Append, feeds: Feeds) -> Operation {
+    Operation::Append(append.with(AppendOptions { feeds: Some(feeds), ..AppendOptions::NONE }))
+}
+
+/// Returns an append of tasks that replace a waiting one with the same identity.
+pub(crate) fn replace(append: Append, groups: Vec<GroupRun>, identity: u128, run: Option<ScheduledRun>) -> Operation {
+    let terms = TaskTerms::Shared(Terms { wait: Wait::For(append.delay_ms), identity: Some(identity) });
+    Operation::Append(append.with(AppendOptions { groups, terms, run: run.map(Box::new), ..AppendOptions::NONE }))
+}
+
+pub(crate) fn nack(lease: Lease, delay_ms: Option<u64>, is_dead: bool) -> Operation {
+    Operation::Nack(Nack { wait: delay_ms.map(Wait::For), is_dead, ..Nack::new(lease) })
+}
+
+pub(crate) fn nack_with_error(lease: Lease, delay_ms: Option<u64>, is_dead: bool, error: String) -> Operation {
+    Operation::Nack(Nack { wait: delay_ms.map(Wait::For), is_dead, error: Some(error), ..Nack::new(lease) })
+}
+
+pub(crate) fn unhex(text: &str) -> Vec<u8> {
+    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
 }
 
 pub(crate) fn wanted(start: Start) -> Wanted {

@@ -64,18 +64,14 @@ impl Channel {
 
     fn queue(&self) -> Option<(u64, Option<u32>, u64)> {
         match self.settings?.kind {
-            Kind::Queue { lease_ms, attempts, backoff_ms }
-            | Kind::QueueWithOptions { lease_ms, attempts, backoff_ms, .. } => Some((lease_ms, attempts, backoff_ms)),
-            Kind::QueueWithLimits { .. } | Kind::QueueWithKeep { .. } | Kind::QueueWithGroups { .. } => {
-                unreachable!("the simulator tests limits")
-            }
+            Kind::Queue(queue) => Some((queue.lease_ms.into(), queue.attempts, queue.backoff_ms.into())),
             Kind::History { .. } => None,
         }
     }
 
     fn options(&self) -> QueueOptions {
         match self.settings {
-            Some(Settings { kind: Kind::QueueWithOptions { options, .. }, .. }) => options,
+            Some(Settings { kind: Kind::Queue(queue), .. }) => queue.options(),
             _ => QueueOptions::default(),
         }
     }
@@ -240,17 +236,17 @@ impl Channel {
                 *self = Channel { logs: self.logs.clone(), now, deleted_until, ..Channel::default() };
             }
             Operation::Append(ref append) => {
-                return self.append(shard, append, &[], is_full).map(|offset| Written::Appended(self.cursor(offset)));
+                let groups = &append.options().groups;
+                return self
+                    .append(shard, append, groups, is_full)
+                    .map(|offset| Written::Appended(self.cursor(offset)));
             }
-            Operation::AppendGrouped(ref append, _, ref runs) => {
-                return self.append(shard, append, runs, is_full).map(|offset| Written::Appended(self.cursor(offset)));
-            }
-            Operation::NackWithError { lease, delay_ms, is_dead, ref error } => {
+            Operation::Nack(ref nack @ Nack { lease, error: Some(ref error), .. }) => {
                 let offset = self.valid(lease)?;
                 self.item(offset).error = None;
                 let fits = !is_full && self.bytes() + error.len() as u64 <= self.settings.unwrap().bytes;
                 self.item(offset).error = fits.then(|| error.clone());
-                return self.write(shard, &Operation::Nack { lease, delay_ms, is_dead }, is_full);
+                return self.write(shard, &Operation::Nack(Nack { error: None, ..nack.clone() }), is_full);
             }
             Operation::GiveBack { lease, delay_ms } => {
                 let offset = self.valid(lease)?;
@@ -293,11 +289,13 @@ impl Channel {
                 self.check(lease)?;
                 self.remove(lease.task.offset);
             }
-            Operation::Nack { lease, is_dead: true, .. } => {
+            Operation::Nack(Nack { lease, is_dead: true, .. }) => {
                 self.item(self.valid(lease)?).state = State::Dead(DeadReason::Nack);
                 self.unblock();
             }
-            Operation::Nack { lease, delay_ms, .. } => self.fail(self.valid(lease)?, DeadReason::Nack, now, delay_ms),
+            Operation::Nack(Nack { lease, wait, .. }) => {
+                self.fail(self.valid(lease)?, DeadReason::Nack, now, wait.and_then(Wait::delay_ms))
+            }
             Operation::Extend { lease, lease_ms } => {
                 let offset = self.valid(lease)?;
                 self.item(offset).state = State::Leased(end_of(now, lease_ms.unwrap_or(self.queue().unwrap().0)));
@@ -314,25 +312,13 @@ impl Channel {
             }
             Operation::Configure { .. }
             | Operation::JoinGroup(_)
-            | Operation::AppendWithin(..)
-            | Operation::AppendForFeeds(..)
-            | Operation::AppendWith(..)
-            | Operation::AppendStrict(..)
-            | Operation::AppendMixed(..)
-            | Operation::Replace(..)
-            | Operation::NackWithFailure { .. }
             | Operation::AckWithResult(..)
-            | Operation::NackWithin { .. }
             | Operation::Pause(_)
             | Operation::Resume
             | Operation::Run(_)
-            | Operation::OfferRun(..)
-            | Operation::AppendTasks(..)
             | Operation::Postpone { .. }
-            | Operation::NackUntil { .. }
             | Operation::PauseFor { .. }
             | Operation::Schedule(_)
-            | Operation::OfferStoredRun(..)
             | Operation::Import(_)
             | Operation::Copied(_) => {
                 unreachable!("the cases test these")
@@ -373,12 +359,10 @@ impl Channel {
         let count = (self.items.len() + append.messages.len()) as u64;
         match kind {
             _ if self.is_closed => return if is_bare_close { Ok(self.last) } else { Err(Refusal::Closed) },
-            Kind::Queue { .. } | Kind::QueueWithOptions { .. } if sizes.clone().any(|size| size > bytes) => {
+            Kind::Queue(_) if sizes.clone().any(|size| size > bytes) => {
                 return Err(Refusal::TooLarge);
             }
-            Kind::Queue { .. } | Kind::QueueWithOptions { .. }
-                if count > size || self.bytes() + sizes.clone().sum::<u64>() > bytes =>
-            {
+            Kind::Queue(_) if count > size || self.bytes() + sizes.clone().sum::<u64>() > bytes => {
                 return Err(Refusal::QueueFull);
             }
             _ if is_full && !is_bare_close => return Err(Refusal::StorageFull),

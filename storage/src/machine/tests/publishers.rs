@@ -1,20 +1,19 @@
 //! Appends with numbered keys.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use proptest::prelude::RngExt;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 
 use super::cases::{CHANNEL, Store};
 use super::replicas::Replicas;
-use super::{HISTORY, Rows, fails_with, messages};
+use super::{HISTORY, Rows, fails_with, messages, with_strict_keys};
 use crate::mutants::Mutant;
 use crate::protocol::*;
 
 fn operation(strict: StrictKeys) -> Operation {
     let count = strict.numbered.as_ref().unwrap().sequences.len();
-    Operation::AppendStrict(messages(HISTORY, count, 1), Arc::new((AppendOptions::default(), strict)))
+    with_strict_keys(messages(HISTORY, count, 1), strict)
 }
 
 fn numbered(publisher: usize, sequence: u64, resent_ms: Option<u32>) -> Operation {

@@ -8,25 +8,22 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 
 use super::model::Channel;
-use super::{Rows, fails_with};
+use super::{Rows, fails_with, in_groups, nack, nack_with_error};
 use crate::machine::sessions::{Outcome, SESSION_IDLE_MS};
 use crate::machine::state::CacheSizes;
 use crate::machine::{Command, Effect, Entry, Machine, Selection, Totals, generation_entry};
 use crate::mutants::Mutant;
 use crate::protocol::*;
 
-const OPTIONS: QueueOptions = QueueOptions { group_limit: 2, report_as: Some(u128::MAX) };
+const WITH_OPTIONS: QueueSettings =
+    QueueSettings { group_limit: 2, report_as: Some(u128::MAX), ..QueueSettings::new(1_000, Some(2), 0) };
 const LISTS: [TaskList; 6] =
     [TaskList::Ready, TaskList::Delayed, TaskList::Leased, TaskList::Blocked, TaskList::Dead, TaskList::Unreported];
 const SETTINGS: [Settings; 4] = [
     Settings { size: 5, bytes: 1_000, kind: Kind::History { ttl_ms: 1_000_000 } },
     Settings { size: 1_000, bytes: 60, kind: Kind::History { ttl_ms: 2_000 } },
-    Settings {
-        size: 12,
-        bytes: 1_000,
-        kind: Kind::QueueWithOptions { lease_ms: 1_000, attempts: Some(2), backoff_ms: 0, options: OPTIONS },
-    },
-    Settings { size: 1_000, bytes: 19, kind: Kind::Queue { lease_ms: 2_000, attempts: None, backoff_ms: 1_000 } },
+    Settings { size: 12, bytes: 1_000, kind: Kind::Queue(WITH_OPTIONS) },
+    Settings { size: 1_000, bytes: 19, kind: Kind::Queue(QueueSettings::new(2_000, None, 1_000)) },
 ];
 
 #[derive(Clone, Debug)]
@@ -202,13 +199,13 @@ impl Run {
                     (0..).zip(sizes).map(|(index, size)| Message { size, frame: frame(index, size) }).collect();
                 let settings = SETTINGS[channel];
                 let closes = closes && channel < 2;
-                let append = Append { settings, publisher: time % 2, key, time: time / 4, delay_ms, closes, messages };
+                let append = Append { key, delay_ms, closes, ..Append::new(settings, time % 2, time / 4, messages) };
                 let run = |index: u64| GroupRun {
                     group: ["a", "b"].get(index as usize % 3).map(|name| (*name).into()),
                     count: 2,
                 };
                 let operation = match channel >= 2 && !time.is_multiple_of(4) {
-                    true => Operation::AppendGrouped(append, None, vec![run(time), run(time / 2)]),
+                    true => in_groups(append, vec![run(time), run(time / 2)]),
                     false => Operation::Append(append),
                 };
                 self.write(shard, channel, operation, is_full);
@@ -237,14 +234,14 @@ impl Run {
                 let operation = match kind {
                     0 => Operation::Ack(lease),
                     1 => Operation::Ack(Lease { serial: lease.serial + 1, ..lease }),
-                    2..=4 => Operation::Nack { lease, delay_ms: millis, is_dead: kind == 2 },
+                    2..=4 => nack(lease, millis, kind == 2),
                     5 | 6 => Operation::Extend { lease, lease_ms: millis.map(|millis| millis + 1_000) },
                     7 => Operation::Release(self.leases.iter().map(|(_, lease)| *lease).collect()),
                     8 => Operation::Retry(millis.map(|_| lease.task)),
                     9 => Operation::Discard(millis.map(|_| lease.task)),
                     10 | 11 => {
                         let error = "e".repeat(1 + lease.task.offset as usize % 9);
-                        Operation::NackWithError { lease, delay_ms: millis, is_dead: kind == 10, error }
+                        nack_with_error(lease, millis, kind == 10, error)
                     }
                     12 => Operation::GiveBack { lease, delay_ms: millis.unwrap_or(0) },
                     _ => Operation::Reported(self.leases.iter().map(|(_, lease)| (lease.task, lease.serial)).collect()),

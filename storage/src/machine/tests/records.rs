@@ -12,7 +12,7 @@ use crate::protocol::{
 const FEED: ChannelKey = ChannelKey(77);
 
 fn append(store: &mut Store, count: usize, options: AppendOptions) -> Outcome {
-    store.write(Operation::AppendWith(messages(HISTORY, count, 10), Box::new(options)))
+    store.write(Operation::Append(messages(HISTORY, count, 10).with(options)))
 }
 
 /// Returns whether the feed has got the records at once, and its lag.
@@ -22,7 +22,7 @@ fn append_recorded(store: &mut Store, count: usize, settings: Settings) -> (bool
     let records = Some(Records { records: vec![record; count].into(), targets: vec![target].into() });
     let feeds = Some(Feeds { name: "room:a".to_owned(), keys: vec![FEED] });
     let Ok(Written::Recorded(_, recorded)) =
-        append(store, count, AppendOptions { feeds, records, ..Default::default() })
+        append(store, count, AppendOptions { feeds, records, ..AppendOptions::NONE })
     else {
         panic!()
     };
@@ -33,7 +33,7 @@ fn append_recorded(store: &mut Store, count: usize, settings: Settings) -> (bool
 fn a_batch_with_any_used_key_stores_nothing() {
     let mut store = Store::new();
     let mut keyed =
-        |keys: &[u128]| append(&mut store, keys.len(), AppendOptions { keys: keys.into(), ..Default::default() });
+        |keys: &[u128]| append(&mut store, keys.len(), AppendOptions { keys: keys.into(), ..AppendOptions::NONE });
     assert!(keyed(&[1, 2, 3]).is_ok());
     assert_eq!(keyed(&[4, 3]), Err(Refusal::KeyUsed));
     assert!(matches!(keyed(&[4, 5]), Ok(Written::Appended(end)) if end.offset == 5));

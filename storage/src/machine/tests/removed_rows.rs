@@ -1,7 +1,7 @@
 //! Counts the removed rows that the machine's scans pass in the real store. No count may grow with the work that was done before.
 
 use super::cases::CHANNEL;
-use super::{HISTORY, QUEUE, fails_with, keeping, messages, wanted};
+use super::{HISTORY, QUEUE, fails_with, keeping, messages, nack, wanted};
 use crate::machine::{Command, Effect, Entry, Machine, Map};
 use crate::mutants::Mutant;
 use crate::partition::store::tests::TestStore;
@@ -81,7 +81,7 @@ fn work_through_a_queue() {
     node.repeat(|node, _| {
         node.write(CHANNEL, Operation::Append(messages(QUEUE, 1, 1)));
         let lease = node.lease();
-        node.write(CHANNEL, Operation::Nack { lease, delay_ms: None, is_dead: true });
+        node.write(CHANNEL, nack(lease, None, true));
         node.write(CHANNEL, Operation::Retry(Some(lease.task)));
         let lease = node.lease();
         node.write(CHANNEL, Operation::GiveBack { lease, delay_ms: 60_000 });

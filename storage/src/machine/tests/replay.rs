@@ -1,7 +1,7 @@
 //! Replicas replay a log from different checkpoints, and with different versions. A released format must therefore keep its rows.
 
 use super::cases::Store;
-use super::{fails_with, keeping, messages};
+use super::{fails_with, in_groups, keeping, messages, nack, replace};
 use crate::machine::Command;
 use crate::mutants::Mutant;
 use crate::protocol::*;
@@ -10,21 +10,23 @@ use crate::simulation::Rng;
 fn add(rng: &mut Rng, format: u32) -> Operation {
     // Some appends take several steps to list or to cancel.
     let count = if rng.chance(1) { 1_100 } else { 1 + rng.below(3) as usize };
-    let kind = Kind::Queue { lease_ms: 1_000, attempts: Some(2), backoff_ms: 100 };
+    let kind = Kind::Queue(QueueSettings::new(1_000, Some(2), 100));
     let settings = if format < 5 { Settings { kind, ..keeping(0) } } else { keeping(500) };
     let append = Append { delay_ms: *rng.pick(&[0, 0, 300, 5_000]), ..messages(settings, count, 1) };
     let group = rng.pick(&[None, Some("a"), Some("b")]).map(str::to_owned);
     let identity = (group.is_some() && format >= 4 && rng.chance(50)).then(|| rng.below(2).into());
-    let options = AppendOptions { groups: vec![GroupRun { group, count: count as u32 }], ..AppendOptions::default() };
+    let groups = vec![GroupRun { group, count: count as u32 }];
     match identity {
         _ if format == 6 && rng.chance(30) => {
-            let terms = (0..count).map(|_| TaskTerms { delay_ms: rng.below(2) * 700, identity }).collect();
-            Operation::AppendMixed(append, Box::new(MixedTasks { options, strict: None, terms }))
+            let terms = (0..count).map(|_| Terms { wait: Wait::For(rng.below(2) * 700), identity }).collect();
+            Operation::Append(append.with(AppendOptions {
+                groups,
+                terms: TaskTerms::Each(terms),
+                ..AppendOptions::NONE
+            }))
         }
-        Some(identity) => {
-            Operation::Replace(append, Box::new(Replacement { options, strict: None, identity, offer: None }))
-        }
-        None => Operation::AppendWith(append, Box::new(options)),
+        Some(identity) => replace(append, groups, identity, None),
+        None => in_groups(append, groups),
     }
 }
 
@@ -42,9 +44,7 @@ fn digest(format: u32, command: Command) -> u32 {
         let (delay_ms, group) = (rng.below(3) * 200, (*rng.pick(&["a", "b", "absent"])).to_owned());
         let operation = match (rng.below(14), leases.pop()) {
             (0, Some(lease)) => Operation::Ack(lease),
-            (1 | 2, Some(lease)) => {
-                Operation::Nack { lease, delay_ms: rng.chance(50).then_some(delay_ms), is_dead: false }
-            }
+            (1 | 2, Some(lease)) => nack(lease, rng.chance(50).then_some(delay_ms), false),
             (3, Some(lease)) => Operation::GiveBack { lease, delay_ms },
             (4, Some(lease)) if format >= 4 => Operation::Run(Cursor { offset: lease.task.offset + 1, ..lease.task }),
             (5 | 6, _) => Operation::CancelGroup(list, group, None),

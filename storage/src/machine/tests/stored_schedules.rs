@@ -2,7 +2,7 @@
 
 use super::cases::Store;
 use super::format_7::{HOUR_MS, grouped};
-use super::{QUEUE, fails_with, messages};
+use super::{QUEUE, fails_with, messages, replace};
 use crate::machine::keys::{Key, Space};
 use crate::machine::sessions::Outcome;
 use crate::machine::{disable_schedules, rows};
@@ -26,16 +26,21 @@ pub(crate) fn delete(name: &str) -> Operation {
 pub(crate) fn stored_offer(name: &str, revision: u64, period: u64, since: u64, now: u64) -> Operation {
     let offer = Offerer::new(period, since).next(now - now % period, now, |time| Some((time / period + 1) * period));
     let groups = vec![GroupRun { group: Some(ScheduleDefinition::group(name)), count: 1 }];
-    let options = AppendOptions { groups, ..AppendOptions::default() };
-    let replacement = Replacement { options, strict: None, identity: 1, offer: None };
-    let append = Append { time: now, ..messages(QUEUE, 1, 1) };
-    Operation::OfferStoredRun(append, Box::new((offer.unwrap(), replacement, revision)))
+    let run = ScheduledRun::Stored(offer.unwrap(), revision);
+    replace(Append { time: now, ..messages(QUEUE, 1, 1) }, groups, 1, Some(run))
+}
+
+/// Returns the offer of a stored schedule with another run.
+fn with_run(offer: Operation, change: impl FnOnce(RunOffer, u64) -> ScheduledRun) -> Operation {
+    let Operation::Append(append) = offer else { panic!() };
+    let options = append.options().clone();
+    let Some(&ScheduledRun::Stored(offer, revision)) = options.run.as_deref() else { panic!() };
+    Operation::Append(append.with(AppendOptions { run: Some(Box::new(change(offer, revision))), ..options }))
 }
 
 /// The same offer for a schedule from the configuration.
 fn from_file(offer: Operation) -> Operation {
-    let Operation::OfferStoredRun(append, offer) = offer else { panic!() };
-    Operation::OfferRun(append, Box::new((offer.0, offer.1)))
+    with_run(offer, |offer, _| ScheduledRun::Configured(offer))
 }
 
 fn offered(after: u64) -> Outcome {
@@ -133,9 +138,9 @@ fn a_task_cannot_pose_as_the_run_of_a_stored_schedule() {
     for (name, queue, refusal) in
         [("a", "jobs", Some(Refusal::ScheduleName)), ("a", "other", None), ("b", "jobs", None)]
     {
-        let tasks =
-            NewTasks { forbidden_schedules: vec![name.to_owned()], queue: queue.to_owned(), ..NewTasks::default() };
-        assert_eq!(store.write(Operation::AppendTasks(messages(QUEUE, 1, 1), Box::new(tasks))).err(), refusal);
+        let forbidden_schedules = Some(ForbiddenSchedules { names: vec![name.to_owned()], queue: queue.to_owned() });
+        let append = messages(QUEUE, 1, 1).with(AppendOptions { forbidden_schedules, ..AppendOptions::NONE });
+        assert_eq!(store.write(Operation::Append(append)).err(), refusal);
     }
 }
 
@@ -172,9 +177,11 @@ fn the_runs_continue_after_a_clock_is_corrected() {
     assert_eq!(store.add_runs(2 * HOUR_MS), [2 * HOUR_MS]);
     assert_eq!(store.due(HOUR_MS).len(), 0, "a smaller step back repeats no run");
     assert_eq!((store.add_runs(25), store.due(25).len()), (vec![], 1));
-    let Operation::OfferStoredRun(append, mut offer) = stored_offer("a", 1, 10, 15, 26) else { panic!() };
-    offer.0.run.resets = Some(2 * HOUR_MS);
-    assert_eq!(store.write(Operation::OfferStoredRun(append, offer)), offered(26));
+    let resetting = with_run(stored_offer("a", 1, 10, 15, 26), |mut offer, revision| {
+        offer.run.resets = Some(2 * HOUR_MS);
+        ScheduledRun::Stored(offer, revision)
+    });
+    assert_eq!(store.write(resetting), offered(26));
     assert_eq!((store.due(29).len(), store.add_runs(30)), (0, vec![30]));
 }
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::cases::Store;
-use super::{fails_with, keeping, messages};
+use super::{fails_with, keeping, messages, nack_with_error, replace};
 use crate::machine::sessions::Outcome;
 use crate::machine::{Command, Effect};
 use crate::mutants::Mutant;
@@ -108,7 +108,7 @@ impl Run {
         let (ending, result) = match operation {
             Operation::Ack(_) => (Ending::Succeeded, None),
             Operation::AckWithResult(_, result) => (Ending::Succeeded, Some(result)),
-            Operation::Replace(..) => (Ending::Replaced, None),
+            Operation::Append(_) => (Ending::Replaced, None),
             _ => (Ending::Cancelled, None),
         };
         let start = attempt.map(|(_, start)| start.clone()).unwrap_or_default();
@@ -125,11 +125,7 @@ impl Run {
                 return Operation::Append(messages(settings, 1, size));
             }
             let groups = vec![GroupRun { group: Some("g".to_owned()), count: 1 }];
-            let options = AppendOptions { groups, ..AppendOptions::default() };
-            Operation::Replace(
-                messages(settings, 1, 1),
-                Box::new(Replacement { options, strict: None, identity: 0, offer: None }),
-            )
+            replace(messages(settings, 1, 1), groups, 0, None)
         });
         if let Ok(Written::Appended(task)) = outcome {
             self.tasks.push((queue.key, task));
@@ -159,7 +155,7 @@ impl Run {
             4 => Operation::AckWithResult(lease, TaskResult::Omitted),
             5 => Operation::Ack(lease),
             6 => Operation::Extend { lease, lease_ms: None },
-            7 => Operation::NackWithError { lease, delay_ms: None, is_dead: age == 0, error: String::new() },
+            7 => nack_with_error(lease, None, age == 0, String::new()),
             8 => Operation::Discard(Some(lease.task)),
             _ => Operation::Cancel(self.rng.pick(&self.tasks).1),
         };

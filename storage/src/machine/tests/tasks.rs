@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::cases::{CHANNEL, Store};
-use super::{QUEUE, fails_with, messages};
+use super::{QUEUE, fails_with, in_groups, messages, nack, nack_with_error};
 use crate::machine::update::STEP_ROWS;
 use crate::machine::*;
 use crate::mutants::Mutant;
@@ -18,7 +18,7 @@ fn store() -> Store {
 fn add(store: &mut Store, settings: Settings, groups: impl IntoIterator<Item = (String, u32)>) -> Cursor {
     let runs: Vec<_> = groups.into_iter().map(|(group, count)| GroupRun { group: Some(group), count }).collect();
     let append = messages(settings, runs.iter().map(|run| run.count as usize).sum(), 1);
-    let Ok(Written::Appended(end)) = store.write(Operation::AppendGrouped(append, None, runs)) else { panic!() };
+    let Ok(Written::Appended(end)) = store.write(in_groups(append, runs)) else { panic!() };
     end
 }
 
@@ -121,8 +121,8 @@ fn the_test_of_cancelling_all_catches_its_mutant() {
 
 /// A queue in which 2,500 tasks of group `b` surround three of `a` in a list.
 fn with_two_groups(list: TaskList) -> Store {
-    let options = QueueOptions { group_limit: if list == TaskList::Blocked { 1 } else { 9_999 }, report_as: None };
-    let kind = Kind::QueueWithOptions { lease_ms: 1_000, attempts: None, backoff_ms: 0, options };
+    let group_limit = if list == TaskList::Blocked { 1 } else { 9_999 };
+    let kind = Kind::Queue(QueueSettings { group_limit, ..QueueSettings::new(1_000, None, 0) });
     let mut store = store();
     if list == TaskList::Blocked {
         add(&mut store, Settings { kind, ..QUEUE }, [("a".into(), 1), ("b".into(), 1)]);
@@ -135,7 +135,7 @@ fn with_two_groups(list: TaskList) -> Store {
     let is_leased = !matches!(list, TaskList::Ready | TaskList::Blocked);
     for Task { lease, .. } in (0..3).filter(|_| is_leased).flat_map(|_| store.lease(1_000)).collect::<Vec<_>>() {
         if list != TaskList::Leased {
-            store.write(Operation::Nack { lease, delay_ms: Some(9_000), is_dead: list == TaskList::Dead }).unwrap();
+            store.write(nack(lease, Some(9_000), list == TaskList::Dead)).unwrap();
         }
     }
     store
@@ -193,7 +193,7 @@ fn a_dead_letter_that_fails_again_during_the_retry_of_its_group_stays_dead() {
     let Ok(Written::Cancelled(first, next)) = store.write(operation.clone()) else { panic!() };
     add(&mut store, QUEUE, [("b".into(), 1)]);
     for Task { lease, .. } in [store.lease(1_000), store.lease(1_000)].concat() {
-        store.write(Operation::Nack { lease, delay_ms: None, is_dead: true }).unwrap();
+        store.write(nack(lease, None, true)).unwrap();
     }
     operation.continue_after(next);
     assert_eq!(first + steps(&mut store, operation).iter().sum::<u64>(), 2_500);
@@ -210,7 +210,7 @@ fn a_dead_letter_that_a_sweep_has_yet_to_reach_is_delayed_or_gone() {
         store.append(messages(QUEUE, 4 * STEP_ROWS, 1)).unwrap();
         let mut last = None;
         while let Some(Task { lease, .. }) = store.lease(1).pop() {
-            store.write(Operation::Nack { lease, delay_ms: None, is_dead: true }).unwrap();
+            store.write(nack(lease, None, true)).unwrap();
             last = Some(lease.task);
         }
         store.write(operation).unwrap();
@@ -231,8 +231,7 @@ fn a_dead_letter_that_a_sweep_has_yet_to_reach_is_delayed_or_gone() {
 #[test]
 fn the_entries_and_rows_of_format_2_do_not_change() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let options = QueueOptions { group_limit: 2, report_as: Some(9) };
-    let kind = Kind::QueueWithOptions { lease_ms: 1_000, attempts: None, backoff_ms: 0, options };
+    let kind = Kind::Queue(QueueSettings { group_limit: 2, report_as: Some(9), ..QueueSettings::new(1_000, None, 0) });
     let mut store = store();
     let settings = Settings { size: 99, bytes: 99, kind };
     let mut text = String::new();
@@ -241,7 +240,7 @@ fn the_entries_and_rows_of_format_2_do_not_change() {
     store.append(messages(settings, 1, 1)).unwrap();
     let tasks = store.lease(2);
     for operation in [
-        Operation::NackWithError { lease: tasks[0].lease, delay_ms: None, is_dead: true, error: "e".into() },
+        nack_with_error(tasks[0].lease, None, true, "e".into()),
         Operation::GiveBack { lease: tasks[1].lease, delay_ms: 5 },
         Operation::Cancel(task),
         Operation::CancelAll(

@@ -4,7 +4,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `requests`, `operations`, `task_writes` | appends, reads and the requests of work queues |
+//! | `requests`, `operations`, `task_options` | appends, reads and the requests of work queues |
 //! | `offsets`, `backlog`, `markers`, `wildcards` | the requests of consumers, feeds and wildcards |
 //! | `responses` | turns the leader's responses into events |
 //! | `following` | the channels whose new messages the leader sends here |
@@ -34,7 +34,7 @@ mod requests;
 mod responses;
 mod session;
 mod settings_sync;
-mod task_writes;
+mod task_options;
 mod tombstones;
 mod turns;
 mod wildcards;

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use wrs_storage::protocol::{
-    self as stored, Append, AppendOptions, Blob, ChannelKey, GroupRun, Kind, LeaseLimits, Message, Operation,
-    QueueOptions, Quota, Replacement, RunOffer, Settings, Wait,
+    self as stored, Append, AppendOptions, Blob, ChannelKey, GroupRun, Kind, Message, Nack, Operation, Quota, RunOffer,
+    ScheduledRun, Settings, TaskTerms, Terms, Wait,
 };
 
 use crate::auth::account::digest;
@@ -33,35 +33,19 @@ pub(in crate::broker::store) fn settings(id: ChannelId, channel: &Channel) -> Op
     let (storage, limits) = channel.storage.as_deref().zip(channel.history)?;
     let kind = match storage.queue {
         Some(QueueSettings { lease_ms, attempts, backoff_ms, ref features }) => {
-            let report_as = features.dead_letters.is_some().then(|| id.bits());
-            let narrow = || [lease_ms, backoff_ms].map(|millis| u32::try_from(millis).unwrap_or(u32::MAX));
-            match (QueueOptions { group_limit: features.group_limit, report_as }) {
-                QueueOptions { group_limit, report_as } if features.needs_format_7() => {
-                    let ([lease_ms, backoff_ms], keep_ms) = (narrow(), limits.keep_ms().unwrap_or(0));
-                    let QueueFeatures { lease_limits: limits, is_unordered, group_size, .. } = *features;
-                    Kind::QueueWithGroups {
-                        lease_ms,
-                        attempts,
-                        backoff_ms,
-                        group_limit,
-                        report_as,
-                        limits,
-                        keep_ms,
-                        is_unordered,
-                        group_size,
-                    }
-                }
-                options if let Some(keep_ms) = limits.keep_ms() => {
-                    let ([lease_ms, backoff_ms], limits) = (narrow(), features.lease_limits);
-                    Kind::QueueWithKeep { lease_ms, attempts, backoff_ms, options, limits, keep_ms }
-                }
-                options if features.lease_limits != LeaseLimits::NONE => {
-                    let [lease_ms, backoff_ms] = narrow();
-                    Kind::QueueWithLimits { lease_ms, attempts, backoff_ms, options, limits: features.lease_limits }
-                }
-                options if options == QueueOptions::default() => Kind::Queue { lease_ms, attempts, backoff_ms },
-                options => Kind::QueueWithOptions { lease_ms, attempts, backoff_ms, options },
-            }
+            let QueueFeatures { group_limit, lease_limits, is_unordered, group_size, .. } = *features;
+            let [lease_ms, backoff_ms] = [lease_ms, backoff_ms].map(|millis| u32::try_from(millis).unwrap_or(u32::MAX));
+            Kind::Queue(stored::QueueSettings {
+                lease_ms,
+                attempts,
+                backoff_ms,
+                group_limit,
+                report_as: features.dead_letters.is_some().then(|| id.bits()),
+                limits: lease_limits,
+                keep_ms: limits.keep_ms().unwrap_or(0),
+                is_unordered,
+                group_size,
+            })
         }
         None => Kind::History { ttl_ms: limits.ttl_ms },
     };
@@ -96,12 +80,7 @@ pub(super) fn append_quota(bus: &Bus, id: ChannelId, frames: &[u8]) -> Option<Qu
 /// wall clock.
 pub(super) fn complete(bus: &Bus, id: ChannelId, operation: Operation) -> Operation {
     match operation {
-        Operation::NackWithFailure { lease, delay_ms, is_dead, error, failure } if let Some(quota) = quota(bus, id) => {
-            Operation::NackWithin { lease, delay_ms, is_dead, error, failure, quota }
-        }
-        Operation::NackUntil { lease, at, error, failure, .. } => {
-            Operation::NackUntil { lease, at, error, failure, quota: quota(bus, id) }
-        }
+        Operation::Nack(nack) => Operation::Nack(Nack { quota: quota(bus, id), ..nack }),
         Operation::GiveBack { lease, delay_ms: delay_ms @ 1.. } => {
             Operation::Postpone { lease, wait: Wait::For(delay_ms), time: bus.millis(), pauses: false }
         }
@@ -124,15 +103,15 @@ pub(super) fn feeds(catalogue: &Catalogue, id: ChannelId) -> Option<stored::Feed
 }
 
 /// The task groups of a batch. If the queue is a feed, each task's group is the name of its source channel.
-pub(super) fn groups(bus: &Bus, id: ChannelId, frames: &[u8], given: Vec<GroupRun>) -> Option<Vec<GroupRun>> {
+pub(super) fn groups(bus: &Bus, id: ChannelId, frames: &[u8], given: Vec<GroupRun>) -> Vec<GroupRun> {
     if !bus.catalogue.is(id, |channel| channel.feed.is_some() && channel.queue_features().is_some()) {
-        return Some(given).filter(|runs| !runs.is_empty());
+        return given;
     }
     let mut runs = Vec::new();
     for ([_, _, source], ..) in frame::annotated(frames) {
         GroupRun::push(&mut runs, Source::decode(source).map(|source| source.channel));
     }
-    Some(runs)
+    runs
 }
 
 /// A digest of the user and the name of the first task in `frames`, which decides whether it replaces another task. It is stored, so it
@@ -154,13 +133,10 @@ pub(super) fn offer(
     batch: &Batch,
 ) -> Operation {
     let groups = vec![GroupRun { group: Some(group), count: 1 }];
-    let options = AppendOptions { quota: quota(bus, id), groups, ..AppendOptions::default() };
-    let replacement = Replacement { options, strict: None, identity: identity(&batch.frames), offer: None };
-    let append = append(batch, &batch.frames, settings, bus.millis(), 0);
-    match revision {
-        Some(revision) => Operation::OfferStoredRun(append, Box::new((offer, replacement, revision))),
-        None => Operation::OfferRun(append, Box::new((offer, replacement))),
-    }
+    let terms = TaskTerms::Shared(Terms { wait: Wait::NONE, identity: Some(identity(&batch.frames)) });
+    let run = revision.map_or(ScheduledRun::Configured(offer), |revision| ScheduledRun::Stored(offer, revision));
+    let append = Append { quota: quota(bus, id), ..append(batch, &batch.frames, settings, bus.millis(), 0) };
+    Operation::Append(append.with(AppendOptions { groups, terms, run: Some(Box::new(run)), ..AppendOptions::NONE }))
 }
 
 /// Splits `frames`, which are a part of `buffer`, without copying them.
@@ -187,6 +163,8 @@ pub(super) fn append(batch: &Batch, frames: &[u8], settings: Settings, time: u64
         delay_ms,
         closes: has_end(&batch.frames),
         messages: messages(&batch.frames, frames),
+        quota: None,
+        options: None,
     }
 }
 

@@ -1,15 +1,12 @@
 //! Turns appends, reads and work queue calls on durable channels into requests to the storage leader. A *write* changes stored data, and a
 //! *query* is any other request. Each has a `purpose`, which says what to do with its response.
 
-use std::sync::Arc;
-
 use wrs_storage::protocol::{
-    APPEND_BYTES_MAX, AppendOptions, ChannelKey, Import, Input, Kind, Operation, Refusal, Request, TakeDetails, Wait,
-    Written,
+    APPEND_BYTES_MAX, AppendOptions, ChannelKey, Import, Input, Kind, Nack, Operation, Refusal, Request, TakeDetails,
+    Wait, Written,
 };
 
-use super::task_writes::TaskWrite;
-use super::{CHECK_INTERVAL, Disk, Query, Write, coordinator, key_of, messages, operations, records};
+use super::{CHECK_INTERVAL, Disk, Query, Write, coordinator, key_of, messages, operations, records, task_options};
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::Tag;
@@ -62,7 +59,7 @@ impl Disk {
         }
     }
 
-    pub(in crate::broker::store) fn append(&mut self, bus: &mut Bus, pending: NumberedBatch, options: TaskOptions) {
+    pub(in crate::broker::store) fn append(&mut self, bus: &mut Bus, pending: NumberedBatch, mut options: TaskOptions) {
         let NumberedBatch { channel, ref batch, .. } = pending;
         let Some((key, settings)) = operations::channel(bus, channel) else {
             return self.finish_write(bus, Write::Append(pending), Err(StorageError::Refused(Refusal::Deleted)));
@@ -74,50 +71,34 @@ impl Disk {
             Wait::Until(time) => time.saturating_sub(bus.millis()),
         };
         let mut append = operations::append(batch, frames, settings, bus.millis(), delay_ms);
-        let task_write =
-            settings.is_queue().then(|| TaskWrite::plan(bus, channel, &append, frames, &options)).flatten();
-        if !options.traces.is_empty() && settings.is_queue() {
-            operations::attach_traces(&mut append, &options.traces);
+        append.quota = operations::append_quota(bus, channel, frames);
+        let has_waits = options.wait != Wait::NONE || options.later.iter().any(|(wait, _)| *wait != Wait::NONE);
+        let with_keys = |options| AppendOptions { keys: keys.digests().collect(), strict: keys.strict(), ..options };
+        if settings.is_queue() {
+            let traces = std::mem::take(&mut options.traces);
+            let options = task_options::convert(bus, channel, &append, frames, options);
+            append.set_options(with_keys(options));
+            if !traces.is_empty() {
+                operations::attach_traces(&mut append, &traces);
+            }
+        } else if let Some(feeds) = operations::feeds(bus.catalogue, channel) {
+            let records = records::prepare(bus, &append, &feeds);
+            append.set_options(with_keys(AppendOptions { feeds: Some(feeds), records, ..AppendOptions::NONE }));
+        } else if !keys.is_empty() {
+            append.set_options(with_keys(AppendOptions::NONE));
         }
         if append.messages.iter().map(|message| u64::from(message.size)).sum::<u64>() > APPEND_BYTES_MAX {
             return self.finish_write(bus, Write::Append(pending), Err(StorageError::TooLargeToReplicate));
         }
-        let (groups, quota) =
-            (operations::groups(bus, channel, frames, options.groups), operations::append_quota(bus, channel, frames));
-        let feeds = operations::feeds(bus.catalogue, channel);
-        let strict = keys.strict();
-        if settings.is_queue() {
-            self.session.report_clock(bus);
-            if options.wait != Wait::NONE || options.later.iter().any(|(wait, _)| *wait != Wait::NONE) {
-                self.session.use_format_7(bus);
-            }
-        }
-        if let Some(task_write) = task_write {
-            let groups = groups.unwrap_or_default();
-            let options = AppendOptions { keys: keys.digests().collect(), quota, groups, ..AppendOptions::default() };
-            return self.write(bus, key, task_write.into_operation(append, options, strict), Write::Append(pending));
-        }
-        let records = feeds.as_ref().and_then(|feeds| records::prepare(bus, &append, feeds));
-        let mut targets = records.iter().flat_map(|records| &records.targets);
-        if targets.any(|target| target.settings.keeps_records()) {
+
+        let mut feeds = append.options().records.iter().flat_map(|records| &records.targets);
+        if settings.is_queue() || feeds.any(|feed| feed.settings.keeps_records()) {
             self.session.report_clock(bus);
         }
-        if !keys.is_empty() || records.is_some() {
-            let groups = groups.unwrap_or_default();
-            let options = AppendOptions { keys: keys.digests().collect(), quota, groups, feeds, records };
-            let operation = match strict {
-                Some(strict) => Operation::AppendStrict(append, Arc::new((options, strict))),
-                None => Operation::AppendWith(append, Box::new(options)),
-            };
-            return self.write(bus, key, operation, Write::Append(pending));
+        if settings.is_queue() && has_waits {
+            self.session.use_format_7(bus);
         }
-        let operation = match (feeds, groups, quota) {
-            (Some(feeds), ..) => Operation::AppendForFeeds(append, quota, feeds),
-            (None, Some(groups), _) => Operation::AppendGrouped(append, quota, groups),
-            (None, None, Some(quota)) => Operation::AppendWithin(append, quota),
-            (None, None, None) => Operation::Append(append),
-        };
-        self.write(bus, key, operation, Write::Append(pending));
+        self.write(bus, key, Operation::Append(append), Write::Append(pending));
     }
 
     pub(in crate::broker::store) fn import(&mut self, bus: &mut Bus, id: ChannelId, key: ChannelKey, import: Import) {
@@ -137,7 +118,9 @@ impl Disk {
 
     /// A read with `persists` is never refused, because nothing would repeat it.
     pub(in crate::broker::store) fn read(&mut self, bus: &mut Bus, read: Read) {
-        let Some((channel, settings)) = operations::channel(bus, read.channel) else { return };
+        let Some((channel, settings)) = operations::channel(bus, read.channel) else {
+            return debug_assert!(false, "a channel is read from the disk, but is not durable");
+        };
         let (ticket, purpose) = (read.ticket.0, Query::Page(read, channel, false));
         if settings.is_queue() {
             self.session.report_clock(bus);
@@ -177,7 +160,7 @@ impl Disk {
                 if matches!(
                     operation,
                     Operation::GiveBack { delay_ms: 1.., .. }
-                        | Operation::NackWithFailure { delay_ms: Some(1..), .. }
+                        | Operation::Nack(Nack { wait: Some(Wait::For(1..)), .. })
                         | Operation::Postpone { .. }
                 ) {
                     self.session.use_format_7(bus);

@@ -191,9 +191,9 @@ impl Disk {
 
     /// Reports the copies that feeds have stored together with a write. `feeds` has a bit for each target feed that has done so.
     fn report_records(&self, bus: &mut Bus, number: u64, feeds: u64) {
-        let Some(operation) = self.session.operation(number) else { return };
-        let (Some(append), Some(options)) = (operation.append(), operation.append_options()) else { return };
-        for (target, bit) in options.records.iter().flat_map(|records| &records.targets).zip(0..u64::BITS) {
+        // The response may be a duplicate.
+        let Some(append) = self.session.operation(number).and_then(Operation::append) else { return };
+        for (target, bit) in append.options().records.iter().flat_map(|records| &records.targets).zip(0..u64::BITS) {
             if feeds >> bit & 1 == 1 {
                 bus.report_store(StoreEvent::Recorded(FeedKey(target.feed.0), append.messages.len() as u64));
             }

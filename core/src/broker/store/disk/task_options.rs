@@ -1,0 +1,65 @@
+//! Turns the options of published tasks into those of a storage append: their groups and terms, and what the partition must check or count
+//! for their author.
+
+use std::collections::BTreeSet;
+
+use wrs_storage::protocol::{
+    Append, AppendOptions, ForbiddenSchedules, GroupRun, Message, ScheduleDefinition, TaskTerms, Terms, Wait,
+};
+
+use super::operations::{self, identity};
+use crate::base::id::ChannelId;
+use crate::base::name::escape;
+use crate::broker::bus::Bus;
+use crate::broker::history::request::TaskOptions;
+use crate::codec::frame;
+
+/// Returns the group that the tasks count towards if a user has added them without one, in a queue with `groupSize`.
+fn owner(bus: &Bus, queue: ChannelId, frames: &[u8]) -> Option<String> {
+    bus.catalogue.channel(queue)?.queue_features()?.group_size?;
+    let ([user, ..], ..) = frame::annotated(frames).next()?;
+    let user = str::from_utf8(user).ok().filter(|user| !user.is_empty())?;
+    // Without escapes, the application can only use the id itself as the group.
+    Some(if bus.check_escapes().is_ok() { escape(user).to_string() } else { user.to_owned() })
+}
+
+/// Returns the schedules whose runs the tasks could be taken for, by their names or their groups.
+fn resembled_schedules(bus: &Bus, queue: ChannelId, frames: &[u8], groups: &[GroupRun]) -> Option<ForbiddenSchedules> {
+    let queue = bus.catalogue.name_of(queue).filter(|_| bus.catalogue.storage().has_format_7)?;
+    let names = frame::annotated(frames).filter_map(|([_, name, _], ..)| str::from_utf8(name).ok());
+    let groups = groups.iter().filter_map(|run| run.group.as_deref()?.strip_prefix(ScheduleDefinition::GROUP_PREFIX));
+    let names: BTreeSet<&str> = names.chain(groups).filter(|name| !name.is_empty()).collect();
+    let names: Vec<_> = names.into_iter().map(str::to_owned).collect();
+    (!names.is_empty()).then(|| ForbiddenSchedules { names, queue: queue.to_string() })
+}
+
+/// Returns the options for appending tasks. `frames` are those of `append`.
+#[inline]
+pub(super) fn convert(
+    bus: &Bus,
+    queue: ChannelId,
+    append: &Append,
+    frames: &[u8],
+    given: TaskOptions,
+) -> AppendOptions {
+    let mut options = AppendOptions::NONE;
+    if !given.author.is_backend {
+        options.owner = owner(bus, queue, frames);
+    }
+    if given.author.is_restricted {
+        options.forbidden_schedules = resembled_schedules(bus, queue, frames, &given.groups);
+    }
+    options.groups = operations::groups(bus, queue, frames, given.groups);
+
+    let first = (given.wait, given.replaces);
+    let is_plain = matches!(first, (Wait::For(_), false)) && given.later.iter().all(|task| *task == first);
+    if !is_plain || options.owner.is_some() || options.forbidden_schedules.is_some() {
+        let placements = std::iter::once(&first).chain(&given.later).chain(std::iter::repeat(&first));
+        let terms = |(&(wait, replaces), task): (&(Wait, bool), &Message)| Terms {
+            wait,
+            identity: replaces.then(|| identity(&task.frame.0)),
+        };
+        options.terms = TaskTerms::new(placements.zip(&append.messages).map(terms).collect(), &options.groups);
+    }
+    options
+}
