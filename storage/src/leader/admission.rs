@@ -77,7 +77,9 @@ impl Admission {
         self.turn = (self.turn + 1) % TURNS_PER_ROUND;
         let has_small = |shard: &ShardAddr| self.lines.get(shard).is_some_and(|line| line.small > 0);
         let preferred = (self.turn > 0).then(|| self.turns.iter().position(has_small)).flatten();
+        debug_assert_eq!(self.turns.len(), self.lines.len(), "each line has one turn");
         let shard = self.turns.remove(preferred.unwrap_or(0))?;
+        debug_assert!(self.lines.get(&shard).is_some_and(|line| !line.writes.is_empty()), "a turn has no write");
         let line = self.lines.get_mut(&shard)?;
         let mut writes = vec![line.writes.pop_front()?];
         writes.extend(std::iter::from_fn(|| line.writes.pop_front_if(|write| is_small(write))));

@@ -47,7 +47,10 @@ impl Outbox {
     }
 
     pub(super) fn release(&mut self, shard: ShardAddr, bytes: u64) {
-        self.windows.entry(shard).and_modify(|window| window.reserved = window.reserved.saturating_sub(bytes));
+        self.windows.entry(shard).and_modify(|window| {
+            debug_assert!(bytes <= window.reserved, "more is released than was reserved");
+            window.reserved = window.reserved.saturating_sub(bytes);
+        });
     }
 
     /// Returns whether a shard may get another page or list of tasks.

@@ -199,7 +199,10 @@ impl Takes {
     ) -> Option<u64> {
         let pending = self.pending.get_mut(&id).filter(|pending| pending.claim.is_none())?;
         let Take { shard, channel, limit, lease_ms, .. } = pending.take;
-        let line = self.lines.get_mut(&channel)?;
+        let Some(line) = self.lines.get_mut(&channel) else {
+            debug_assert!(false, "a pending take has no line");
+            return None;
+        };
         let bytes = frame_max.saturating_mul(limit.into()).min(frame_max.max(page_bytes() as u64));
         let claim = Claim { tasks: unclaimed.min(limit.into()).max(1), bytes };
         pending.claim = Some(claim);
@@ -281,7 +284,9 @@ impl Takes {
     }
 
     fn finish(&mut self, id: u64, tasks: Vec<Task>, outbox: &mut Outbox) {
-        let Some(Pending { take: Take { shard, ticket, .. }, acked, .. }) = self.remove(id) else { return };
+        let Some(Pending { take: Take { shard, ticket, .. }, acked, .. }) = self.remove(id) else {
+            return debug_assert!(false, "a take ends that is not pending");
+        };
         outbox.send(shard, Response::leased(ticket, acked, tasks));
     }
 
@@ -292,7 +297,10 @@ impl Takes {
         if let Some(worker) = pending.take.details.worker.take() {
             self.by_worker.remove(&(channel, worker, id));
         }
-        let line = self.lines.get_mut(&channel)?;
+        let Some(line) = self.lines.get_mut(&channel) else {
+            debug_assert!(false, "a pending take has no line");
+            return None;
+        };
         line.remove(shard, id);
         if pending.take.acks.is_some() {
             line.acking.retain(|(_, other)| *other != id);

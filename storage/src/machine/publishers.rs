@@ -148,7 +148,10 @@ impl Publishers {
         while self.bytes > self.bytes_max {
             // Publishers are random numbers, so evicting the neighbour is random eviction.
             let neighbour = self.cached.range(..publisher).next_back().or(self.cached.last_key_value());
-            let Some((&victim, _)) = neighbour else { break };
+            let Some((&victim, _)) = neighbour else {
+                debug_assert!(false, "an empty cache counts {} bytes", self.bytes);
+                break;
+            };
             if let Some(mut evicted) = self.cached.remove(&victim) {
                 self.bytes -= evicted.bytes();
                 evicted.write(map, victim)?;

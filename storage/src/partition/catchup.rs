@@ -172,6 +172,7 @@ impl Catchup {
 
     fn send_chunk(&mut self, cx: &mut Context<'_>) -> Result<Option<InFlight>, StoreError> {
         let Source::Store { transfer, incarnation, rows: remaining, position, next_sequence } = &mut self.source else {
+            debug_assert!(false, "a chunk is sent without a copy of the store");
             return Ok(None);
         };
         let Some(snapshot) = remaining else { return Ok(None) };
@@ -191,7 +192,10 @@ impl Catchup {
 
     /// `raft_session` is the index of the entry that added the replica.
     fn send_entries(&mut self, cx: &mut Context<'_>, log: &Log<'_>, raft_session: u64) -> Option<InFlight> {
-        let Source::Log { sent, segment } = &mut self.source else { return None };
+        let Source::Log { sent, segment } = &mut self.source else {
+            debug_assert!(false, "entries are sent without a position in the log");
+            return None;
+        };
         let prev_index = self.index.max(*sent);
         let memory = log.raft.log();
         let (prev_term, entries) = match memory.term(prev_index) {

@@ -63,7 +63,10 @@ impl Recovery {
 
     /// Why this node must not recover with what it has, if it must not.
     pub(super) fn refusal(&self, cx: &Context<'_>, own: Inventory, replica: Option<&Replica>) -> Option<String> {
-        let Stage::Polling { responses, .. } = &self.stage else { return None };
+        let Stage::Polling { responses, .. } = &self.stage else {
+            debug_assert!(false, "a recovery is decided twice");
+            return None;
+        };
         let leading = responses.iter().find(|(_, found)| **found == Some(Inventory::Leading)).map(|(node, _)| *node);
         // A node that runs alone loses nothing, and a restored backup needs new cursors.
         let is_alone = cx.peers().next().is_none();

@@ -268,7 +268,10 @@ pub(super) fn rewrite(shared: &Shared, version: &Version, number: u64) -> Result
 
 /// Moves the next table's worth of rows from the file of an earlier version to the oldest run, which has the id `output`.
 pub(super) fn migrate(shared: &Shared, version: &Version, output_id: u64) -> Result<(), StoreError> {
-    let Some(legacy) = &version.legacy else { return Ok(()) };
+    let Some(legacy) = &version.legacy else {
+        debug_assert!(false, "a migration has outlived its file");
+        return Ok(());
+    };
     let cache = Cache::new(CACHE_BYTES);
     let progress = Progress::default();
     let mut output = Output::new(shared, &progress, false, version.time);

@@ -134,7 +134,9 @@ impl Disk {
     }
 
     pub(super) fn on_backlog(&mut self, bus: &mut Bus, feed: FeedKey, sources: Vec<stored::Waiting>, lag: u64) {
-        let Some(backlog) = self.backlogs.get_mut(&feed) else { return };
+        let Some(backlog) = self.backlogs.get_mut(&feed) else {
+            return debug_assert!(false, "a read has outlived its feed");
+        };
         backlog.read = None;
         backlog.lag = lag;
         for waiting in sources {

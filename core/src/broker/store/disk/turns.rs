@@ -48,6 +48,10 @@ impl<T> FairQueue<T> {
     /// Takes the first write of the next channel whose first write has this size.
     pub(super) fn pop(&mut self, size: WriteSize) -> Option<T> {
         let channel = self.turns(size).pop_front()?;
+        debug_assert!(
+            self.channels.get(&channel).and_then(VecDeque::front).is_some_and(|(first, _)| *first == size),
+            "a turn has no write"
+        );
         let (_, write) = self.channels.get_mut(&channel)?.pop_front()?;
         self.len -= 1;
         self.requeue(channel);
