@@ -89,7 +89,7 @@ const CHANNELS: [(&str, &str); 5] = [
 ];
 
 /// A node with [`CHANNELS`] and low limits.
-fn start_node() -> Node {
+pub(super) fn start_node() -> Node {
     let allow = json!([{"channels": "room:*", "may": ["receive", "send"], "if": {"sub": "ada"}}]);
     let mut node = Node::start(&[
         &format!("WRS_AUTH_TOKEN={API_TOKEN}"),
@@ -116,7 +116,7 @@ fn bearer(token: &str) -> String {
 }
 
 /// Returns `None` if the request still waits after a second, as a stream does.
-fn send(node: &mut Node, request: &str, headers: &str, body: &str) -> Option<Response> {
+pub(super) fn send(node: &mut Node, request: &str, headers: &str, body: &str) -> Option<Response> {
     let conn = node.open([192, 0, 2, 1].into(), false);
     let length = body.len();
     node.write(

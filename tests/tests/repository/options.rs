@@ -6,6 +6,8 @@
 use serde_json::Value;
 use wrs_core::unstable::options::{BATCH_BODY, BATCH_ENTRY, Kind, Place, Table, options_of};
 
+use crate::openapi::{document, send, start_node};
+
 /// The options that the reference leaves out, with the end of their path.
 const UNLISTED: [(&str, &str); 7] = [
     // A credential, and the parameter form of a header.
@@ -91,7 +93,7 @@ fn example(path: &str) -> String {
 
 #[test]
 fn the_reference_has_the_options_of_each_table() {
-    let reference = Reference(serde_json::from_str(&crate::openapi::document()).unwrap());
+    let reference = Reference(serde_json::from_str(&document()).unwrap());
     let (mut faults, mut compared) = (Vec::new(), 0);
     for (path, item) in reference.0["paths"].as_object().unwrap() {
         for (method, operation) in item.as_object().unwrap().iter().filter(|(_, value)| value["responses"].is_object())
@@ -122,4 +124,24 @@ fn the_reference_has_the_options_of_each_table() {
         }
     }
     assert!(faults.is_empty() && compared > 100, "{faults:#?}");
+}
+
+#[test]
+fn no_field_of_a_response_is_a_mistake_when_it_is_sent_back() {
+    let (reference, mut node) = (serde_json::from_str::<Value>(&document()).unwrap(), start_node());
+    for (schema, request) in [
+        ("Channel", "POST /channels"),
+        ("Token", "POST /channels/room:plain/tokens"),
+        ("Hook", "PUT /channels/room:plain/hooks/0123456789abcdef"),
+    ] {
+        // Names are judged before the credentials.
+        let mut is_mistake = |field: &str| {
+            let response = send(&mut node, request, "", &format!("{{\"{field}\":false}}")).unwrap();
+            String::from_utf8_lossy(&response.body).contains("is not supported here")
+        };
+        assert!(is_mistake("auht"), "{request}");
+        for field in reference["components"]["schemas"][schema]["properties"].as_object().unwrap().keys() {
+            assert!(!is_mistake(field), "{field} of {schema}");
+        }
+    }
 }
