@@ -15,12 +15,12 @@ const rules = {
 
 export default [
   // Pages are put together of their scripts, which none of these rules can see.
-  { ignores: ['target/**', 'benches/peers/ws/**', 'tests/released/**', 'examples/chat/dist/**', 'clients/js/cjs/**', 'clients/js/wrs.js', 'clients/js/wrs-store.js', 'core/src/web/*.js'] },
+  { ignores: ['target/**', 'benches/peers/ws/**', 'tests/released/**', 'examples/chat/dist/**', 'clients/js/cjs/**', 'clients/js/wrs.js', 'clients/js/wrs-store.js', 'pages/src/*.js'] },
   { linterOptions: { reportUnusedDisableDirectives: 'error' }, rules },
   { files: ['clients/js/{src,store,stream,react}/**/*.js', 'examples/**/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_PAGES) } },
   { files: ['clients/js/ai/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, ['ReadableStream', 'performance', 'structuredClone']) } },
   { files: ['clients/js/ai/server/*.js'], languageOptions: { globals: globals(EVERYWHERE, IN_NODE, ['ReadableStream', 'Response', 'structuredClone']) } },
-  { files: ['core/src/web/console/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_PAGES, IN_CONSOLE) } },
+  { files: ['pages/src/console/*.js'], languageOptions: { ecmaVersion: 2022, globals: globals(EVERYWHERE, IN_PAGES, IN_CONSOLE) } },
   { files: ['clients/js/{backend,testing}/*.js', 'examples/job-queue/*.js'], languageOptions: { ecmaVersion: 'latest', globals: globals(EVERYWHERE, IN_NODE, ['DOMException', 'Request', 'Response', 'performance']) } },
   { files: ['clients/js/test/*.mjs'], languageOptions: { globals: globals(['Response']) } },
   { files: ['**/*.jest.cjs'], languageOptions: { globals: globals(EVERYWHERE, IN_NODE, ['afterAll', 'afterEach', 'beforeAll', 'expect', 'test']) } },

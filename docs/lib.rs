@@ -1,7 +1,7 @@
 //! The table of contents of the manual.
 //!
 //! The Markdown files in this directory are the only source of the manual: people read them in the repository, and the
-//! server renders them at `/readme`. The directory is a crate so that `wrs-core` can be packaged without a copy of them.
+//! server renders them at `/readme`. The directory is a crate so that `wrs-pages` can be packaged without a copy of them.
 //! For the same reason, `root/` has symbolic links to the pages at the root of the repository, which Cargo packs as files.
 
 mod screenshots;

@@ -4,7 +4,7 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
 import { buildSync } from 'esbuild';
 
-const pages = new URL('../../core/src/web/', import.meta.url);
+const pages = new URL('../../pages/src/', import.meta.url);
 const bundle = (entry, options) =>
   buildSync({
     entryPoints: [fileURLToPath(entry)],
@@ -55,7 +55,7 @@ for (const [name, code] of Object.entries(outputs)) {
   if (!process.argv.includes('--check')) {
     writeFileSync(new URL(name, pages), code);
   } else if (readFileSync(new URL(name, pages), 'utf8') !== code) {
-    console.error(`core/src/web/${name} is out of date. Run \`npm run build\` in clients/js.`);
+    console.error(`pages/src/${name} is out of date. Run \`npm run build\` in clients/js.`);
     process.exitCode = 1;
   }
 }

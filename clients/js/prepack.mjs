@@ -32,7 +32,7 @@ for (const file of ['wrs.d.ts', ...files].filter((name) => /\.(js|d\.ts)$/.test(
   writeFileSync(target, file.endsWith('.js') ? toCommonJs(code) : code);
 }
 writeFileSync('cjs/package.json', '{ "type": "commonjs" }\n');
-cpSync('../../core/src/web/wrs.min.js', 'wrs.js');
+cpSync('../../pages/src/wrs.min.js', 'wrs.js');
 buildSync({
   entryPoints: ['store/index.js'],
   outfile: 'wrs-store.js',

@@ -13,7 +13,7 @@ use crate::effect::FileName;
 use crate::settings::{Listener, Rule, VERSION};
 use crate::telemetry::event::{Event, LogEvent};
 use crate::users::namespaces::Namespaces;
-use crate::web::{PageContext, Pages, base_urls};
+use crate::web::{Pages, base_urls};
 use crate::webhook::pusher_urls;
 
 /// The user in the suggestion of the greeting.
@@ -24,8 +24,8 @@ const EXAMPLE_USER: &str = "ada";
 pub struct Boot {
     /// The node's configuration.
     pub config: Arc<Config>,
-    /// The web pages, which are generated once.
-    pub pages: Arc<Pages>,
+    /// The web pages. Without them, a request for a page gets 404.
+    pub pages: Option<Arc<dyn Pages>>,
     /// Random bytes from the operating system, or from a test's seed. They are the only source of randomness.
     pub key: [u8; 32],
     /// The port that clients use. A channel's `port` shows it.
@@ -39,21 +39,9 @@ pub struct Boot {
 }
 
 impl Boot {
-    /// Describes a node that listens on `port` and has no stored data. `readme` is the content of `WRS_README_PATH`.
-    pub fn new(config: Arc<Config>, key: [u8; 32], port: u16, readme: Option<String>) -> Self {
+    /// Describes a node that listens on `port` and has no stored data. To serve the web pages, pass `wrs_pages::new` as `pages`.
+    pub fn new(config: Arc<Config>, key: [u8; 32], port: u16, pages: Option<Arc<dyn Pages>>) -> Self {
         let public_port = config.public_api_port.unwrap_or(port);
-        let context = PageContext {
-            tls: config.public_ssl,
-            domain: config.domain.clone(),
-            public_port,
-            auth: config.auth.is_some(),
-            metrics_need_token: config.auth.as_ref().is_some_and(|auth| auth.rules.guards("GET", "/metrics")),
-            exposed_without_auth: config.is_open(),
-            browser_only: config.browser_only,
-            readme_markdown: readme,
-            version: VERSION,
-        };
-        let pages = Arc::new(Pages::new(&context));
         let node_port = config.node_port;
         Boot { config, pages, key, public_port, node_port, stored: None, founders: None }
     }

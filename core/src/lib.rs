@@ -12,7 +12,7 @@
 //!
 //! The manual's page on embedding describes the event loop and lists what a host must guarantee. It is
 //! `docs/embedding.md` in the repository, and every server shows it at `/readme#embedding`. `examples/hosts` has complete
-//! hosts for smol and glommio.
+//! hosts for smol and glommio. The web pages are in the crate `wrs-pages`.
 //!
 //! # Guarantees
 //!
@@ -124,6 +124,8 @@ pub mod client_memory;
 mod codec;
 mod context;
 mod control_plane;
+#[cfg(test)]
+mod documents;
 mod effect;
 pub mod input;
 mod link;

@@ -19,7 +19,7 @@ FILES = {
     "/style.css": ("text/css", HERE / "style.css"),
     "/app.js": ("text/javascript", HERE / "app.js"),
     # Every node serves the client too, but the page must also load while a node is down.
-    "/wrs.js": ("text/javascript", HERE / "../../core/src/web/wrs.min.js"),
+    "/wrs.js": ("text/javascript", HERE / "../../pages/src/wrs.min.js"),
 }
 
 

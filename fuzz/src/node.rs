@@ -16,8 +16,8 @@ use wrs_core::id::ConnId;
 use wrs_core::input::Input;
 use wrs_core::time::Time;
 use wrs_core::unstable::metrics::Counter;
-use wrs_tests::kit::client;
 use wrs_tests::kit::shards::Shards;
+use wrs_tests::kit::{client, pages};
 
 /// The most inputs that one run may cause. Reaching it indicates an infinite loop.
 const INPUTS_MAX: u32 = 100_000;
@@ -45,31 +45,22 @@ pub(crate) struct Node {
     inputs: u32,
 }
 
-/// Returns a cached `Boot`, because rendering its web pages takes longer than running most inputs.
 fn boot(shards: u16) -> Boot {
-    static BOOTS: std::sync::OnceLock<Vec<Boot>> = std::sync::OnceLock::new();
-    let boots = BOOTS.get_or_init(|| {
-        (1..=3)
-            .map(|shards| {
-                let config = Config {
-                    shards,
-                    message_bytes_max: MESSAGE_BYTES_MAX,
-                    send_buffer_bytes_max: 1_200,
-                    body_bytes_max: 200,
-                    header_bytes_max: 500,
-                    peer_window_bytes: 600,
-                    read_buffer_bytes: 4_096,
-                    list_chunk: 2,
-                    channels_max: 5,
-                    clients_max: 6,
-                    deflate: true,
-                    ..Config::default()
-                };
-                Boot::new(Arc::new(config), [3; 32], 8080, None)
-            })
-            .collect()
-    });
-    boots[usize::from(shards) - 1].clone()
+    let config = Config {
+        shards,
+        message_bytes_max: MESSAGE_BYTES_MAX,
+        send_buffer_bytes_max: 1_200,
+        body_bytes_max: 200,
+        header_bytes_max: 500,
+        peer_window_bytes: 600,
+        read_buffer_bytes: 4_096,
+        list_chunk: 2,
+        channels_max: 5,
+        clients_max: 6,
+        deflate: true,
+        ..Config::default()
+    };
+    Boot::new(Arc::new(config), [3; 32], 8080, Some(pages::fixed()))
 }
 
 impl Node {

@@ -35,7 +35,7 @@ export function createProject(extra = []) {
 
   // `npm pack` writes into its folder, and test files run concurrently.
   const filter = (path) => !/clients\/js\/(node_modules|cjs|wrs\.js|wrs-store\.js)$/.test(path);
-  for (const path of ['clients/js', 'core/src/web/wrs.min.js']) cpSync(join(ROOT, path), join(copy, path), { recursive: true, filter });
+  for (const path of ['clients/js', 'pages/src/wrs.min.js']) cpSync(join(ROOT, path), join(copy, path), { recursive: true, filter });
   link('clients/js/node_modules', join(copy, 'clients/js/node_modules'));
   mkdirSync(folder);
   write('package.json', '{}');

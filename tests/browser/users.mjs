@@ -68,7 +68,7 @@ export async function startCluster(t, settings, binary) {
 }
 
 // The client as servers embed it.
-export const CLIENT = readFileSync(new URL('../../core/src/web/wrs.min.js', import.meta.url), 'utf8');
+export const CLIENT = readFileSync(new URL('../../pages/src/wrs.min.js', import.meta.url), 'utf8');
 
 // The application's own site, on another origin than the relay. `files` maps paths to functions that return a type and a body.
 export async function startSite(files = {}) {

@@ -185,7 +185,7 @@ PAGE_FORMATS = {
     "join": ["cursor-socket", "events"],
     "connect": ["multiplexed-socket", "multiplexed-events", "wildcard-socket", "wildcard-events"],
 }
-PAGES = {"source": ROOT / "clients/js/src/index.js", "wrs.js": ROOT / "core/src/web/wrs.min.js"}
+PAGES = {"source": ROOT / "clients/js/src/index.js", "wrs.js": ROOT / "pages/src/wrs.min.js"}
 PAGES |= {f"release-{file.parent.name}": file for file in sorted(ROOT.glob("tests/released/*/wrs.js"))}
 CLIENTS: dict[str, tuple[Client, list[str]]] = {
     **{f"{call}-{name}": (javascript(file, call), formats) for name, file in PAGES.items() for call, formats in PAGE_FORMATS.items()},

@@ -4,16 +4,15 @@
 #![allow(clippy::unwrap_used)]
 
 use wrs_benches::compressed::{SIZES, Sizes};
-use wrs_benches::micro::node::Node;
-use wrs_benches::{backend, payload};
+use wrs_benches::payload;
+use wrs_core::config::Config;
+use wrs_core::unstable::web::Page;
 
 const MESSAGES: usize = 8;
 
 fn openapi() -> String {
-    let mut node = Node::new(1, false);
-    let conn = node.open(0);
-    let response = node.ask(conn, &backend::request("GET", "/openapi.json", None, ""));
-    let document: serde_json::Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
+    let pages = wrs_pages::new(&Config::default(), 8080, None);
+    let document: serde_json::Value = serde_json::from_slice(&pages.get(Page::OpenApi).body).unwrap();
     document.to_string().replace(|character: char| !character.is_ascii(), "")
 }
 

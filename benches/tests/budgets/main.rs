@@ -88,7 +88,7 @@ fn histories_stay_within_their_memory_limit() {
     const MEMORY: usize = 1 << 20;
     const BESIDE: usize = 384 << 10;
     let mut node = Node::of(Config { shards: 1, history_bytes_max: MEMORY, ..Config::default() });
-    // Take the baseline now, to exclude the node's web pages.
+    // Take the baseline now, to exclude what an empty node holds.
     let start = Tally::so_far();
     for (size, per_read) in [(1, 1), (64, 1), (64, 100), (1_000, 3), (20_000, 1)] {
         let channels: Vec<_> = (0..8).map(|_| node.create_with_history(1_000_000).unwrap()).collect();

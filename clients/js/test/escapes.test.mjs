@@ -8,7 +8,7 @@ import * as backend from 'wrs-client/backend';
 
 const read = (path) => readFileSync(new URL(path, import.meta.url), 'utf8');
 const { cases, refused } = JSON.parse(read('../../segments.json'));
-const served = await import(`data:text/javascript,${encodeURIComponent(read('../../../core/src/web/wrs.min.js'))}`);
+const served = await import(`data:text/javascript,${encodeURIComponent(read('../../../pages/src/wrs.min.js'))}`);
 
 for (const [name, { segment }] of Object.entries({ browser, backend, served })) {
   test(`the ${name} segment agrees with the shared cases`, () => {

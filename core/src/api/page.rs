@@ -3,92 +3,78 @@
 use http::StatusCode;
 
 use super::Response;
-use crate::codec::http::FieldBlock;
+use super::problem::Problem;
+use crate::codec::http::{FieldBlock, ascii};
 use crate::web::{Asset, Pages};
 
 impl Response {
-    /// Like [`Response::asset`] for one of `pages`, with the gzip variant if the request accepts it.
-    pub(crate) fn page(pages: &Pages, asset: &Asset, headers: &FieldBlock) -> Response {
-        let gzip = pages.gzip_variant(asset, headers);
+    /// Like [`Response::asset`] for the asset that `select` finds in `pages`, with the gzip variant if the request accepts it.
+    ///
+    /// # Errors
+    /// 404 if the host has passed no pages, or if there is no such asset.
+    pub(crate) fn page<'a>(
+        pages: Option<&'a dyn Pages>,
+        headers: &FieldBlock,
+        select: impl FnOnce(&'a dyn Pages) -> Option<&'a Asset>,
+    ) -> Result<Response, Problem> {
+        let pages = pages.ok_or_else(|| {
+            Problem::not_found(
+                "This server has no web pages. To serve them, its host must add the crate wrs-pages, and pass \
+                 Some(wrs_pages::new(&config, port, None)) to Boot::new.",
+            )
+        })?;
+        let asset = select(pages).ok_or_else(|| Problem::not_found("File not found."))?;
+        let gzip = accepts_gzip(headers).then(|| pages.gzip_of(asset)).flatten();
         let mut response = Response::asset(gzip.unwrap_or(asset), headers);
         response.fields.push(("Vary", "Accept-Encoding".into()));
         if gzip.is_some() && response.status == StatusCode::OK {
             response.fields.push(("Content-Encoding", "gzip".into()));
         }
-        response
+        Ok(response)
     }
+}
+
+/// Whether the request's `Accept-Encoding` allows gzip and does not prefer an uncompressed body (RFC 9110 section 12.5.3).
+fn accepts_gzip(headers: &FieldBlock) -> bool {
+    let Some(headers) = headers.to_map() else { return false };
+    let lists = headers.get_all(http::header::ACCEPT_ENCODING);
+    prefers_gzip(lists.iter().filter_map(|list| ascii(list.as_bytes())))
+}
+
+fn prefers_gzip<'a>(lists: impl Iterator<Item = &'a str>) -> bool {
+    let (mut gzip, mut identity, mut any) = (None, None, None);
+    for entry in lists.flat_map(|list| list.split(',')) {
+        let (coding, weight) = entry.split_once(';').map_or((entry, 1.0), |(coding, rest)| (coding, weight(rest)));
+        match coding.trim().to_ascii_lowercase().as_str() {
+            "gzip" | "x-gzip" => gzip = Some(weight),
+            "identity" => identity = Some(weight),
+            "*" => any = Some(weight),
+            _ => {}
+        }
+    }
+    let gzip = gzip.or(any).unwrap_or(0.0);
+    gzip > 0.0 && gzip >= identity.or(any).unwrap_or(0.0)
+}
+
+/// The value of `q=0.5`. A malformed weight counts as 0, because an uncompressed response is always safe.
+fn weight(parameter: &str) -> f32 {
+    let value = parameter.trim().strip_prefix(['q', 'Q']).and_then(|rest| rest.strip_prefix('='));
+    value.and_then(|value| value.parse().ok()).filter(|weight| (0.0..=1.0).contains(weight)).unwrap_or(0.0)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read as _;
-
-    use flate2::read::GzDecoder;
-
     use super::*;
-    use crate::web::{Page, PageContext};
-
-    fn pages(readme: Option<String>) -> Pages {
-        Pages::new(&PageContext {
-            tls: false,
-            domain: "relay.example".to_owned(),
-            public_port: 8080,
-            auth: false,
-            metrics_need_token: false,
-            exposed_without_auth: false,
-            browser_only: false,
-            readme_markdown: readme,
-            version: "1.2.3",
-        })
-    }
-
-    fn get(pages: &Pages, page: Page, headers: &str) -> Response {
-        let headers = FieldBlock::parse(format!("{headers}\r\n").as_bytes()).unwrap();
-        Response::page(pages, pages.get(page), &headers)
-    }
-
-    fn header<'a>(response: &'a Response, name: &str) -> Option<&'a str> {
-        response.fields.iter().find(|(known, _)| *known == name).map(|(_, value)| value.as_ref())
-    }
 
     #[test]
-    fn every_page_has_a_gzip_variant_with_the_same_content() {
-        let pages = pages(None);
-        for page in Page::ALL {
-            let plain = get(&pages, page, "");
-            let gzip = get(&pages, page, "Accept-Encoding: br\r\naccept-encoding: gzip\r\n");
-            let mut decoded = Vec::new();
-            GzDecoder::new(&gzip.body[..]).read_to_end(&mut decoded).unwrap();
-            assert!(decoded == plain.body && plain.body == pages.get(page).body, "{page:?}");
-            assert_eq!([&plain, &gzip].map(|response| header(response, "Content-Encoding")), [None, Some("gzip")]);
-            assert_eq!([&plain, &gzip].map(|response| header(response, "Vary")), [Some("Accept-Encoding"); 2]);
-            assert_ne!(header(&plain, "ETag"), header(&gzip, "ETag"));
-            assert_eq!(header(&plain, "Content-Security-Policy"), header(&gzip, "Content-Security-Policy"));
-            assert_eq!(plain.content_type, gzip.content_type);
-            let again = get(&pages, page, "Accept-Encoding: gzip\r\n");
-            assert_eq!(again.body.as_ptr(), gzip.body.as_ptr(), "{page:?} is compressed only once");
+    fn accept_encoding_is_read_with_its_weights() {
+        for list in ["gzip", "br, GZIP", "x-gzip", "gzip ; Q=0.001", "*", "*;q=0, gzip", "identity;q=0.5, gzip;q=0.5"] {
+            assert!(prefers_gzip([list].into_iter()), "{list}");
         }
-    }
-
-    #[test]
-    fn an_etag_validates_only_its_own_variant() {
-        let pages = pages(None);
-        let variants = ["Accept-Encoding: gzip\r\n", "Accept-Encoding: gzip;q=0\r\n"];
-        for cached in variants {
-            let etag = header(&get(&pages, Page::Module, cached), "ETag").unwrap().to_owned();
-            for requested in variants {
-                let response = get(&pages, Page::Module, &format!("{requested}If-None-Match: {etag}\r\n"));
-                assert_eq!(response.status == StatusCode::NOT_MODIFIED, cached == requested);
-                assert_eq!(header(&response, "Vary"), Some("Accept-Encoding"));
-                assert!(cached != requested || header(&response, "Content-Encoding").is_none());
-            }
+        let refusals =
+            ["", "br", "gzipped", "identity", "gzip;q=0", "gzip;q=0.000, *", "*;q=0", "gzip;q=0.5, identity"];
+        for list in refusals.into_iter().chain(["gzip;q=", "gzip;q=NaN", "gzip;q=2", "gzip;level=1"]) {
+            assert!(!prefers_gzip([list].into_iter()), "{list}");
         }
-    }
-
-    #[test]
-    fn a_page_over_the_size_limit_is_served_uncompressed() {
-        let pages = pages(Some("word ".repeat(250_000)));
-        let response = get(&pages, Page::Readme, "Accept-Encoding: gzip\r\n");
-        assert!(response.body == pages.get(Page::Readme).body && header(&response, "Content-Encoding").is_none());
     }
 }

@@ -346,14 +346,12 @@ impl Warnings {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
-
     use super::*;
     use crate::model::settings::SETTINGS;
 
     #[test]
     fn every_field_of_the_openapi_document_is_known() {
-        let document: Value = serde_json::from_slice(&crate::web::openapi::document("0")).unwrap();
+        let document = crate::documents::openapi();
         let named = Schema { names: &create::PUT_FIELDS, ..CHANNEL };
         for (name, schema) in
             [("NewChannel", CHANNEL), ("NamedChannel", named), ("NewToken", TOKEN), ("NewHook", WEBHOOK)]
@@ -366,7 +364,7 @@ mod tests {
 
     #[test]
     fn every_field_of_a_response_can_be_sent_back() {
-        let document: Value = serde_json::from_slice(&crate::web::openapi::document("0")).unwrap();
+        let document = crate::documents::openapi();
         for (name, schema) in [("Channel", CHANNEL), ("Token", TOKEN), ("Hook", EXISTING_WEBHOOK)] {
             for field in document["components"]["schemas"][name]["properties"].as_object().unwrap().keys() {
                 let body = format!("{{\"{field}\":false}}");

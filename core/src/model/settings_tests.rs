@@ -1,7 +1,5 @@
 //! Tests of every row in the table of settings, and the examples with which other modules test their part.
 
-use serde_json::Value;
-
 use super::channel::Channel;
 use super::inheritance::Comparison;
 use super::name::ChannelName;
@@ -97,7 +95,7 @@ fn every_setting_needs_the_version_that_introduced_it() {
 
 #[test]
 fn the_openapi_document_has_every_setting() {
-    let document: Value = serde_json::from_slice(&crate::web::openapi::document("0")).unwrap();
+    let document = crate::documents::openapi();
     let has = |schema: &str, field: &str| document["components"]["schemas"][schema]["properties"].get(field).is_some();
     for Setting { name, needs_name, fields, .. } in SETTINGS {
         assert!(has("NamedChannel", name), "NamedChannel lacks {name}");
@@ -114,7 +112,8 @@ fn the_openapi_document_has_every_setting() {
 
 #[test]
 fn the_manual_lists_every_setting() {
-    let rows = include_str!("../../../docs/channels.md").lines().filter_map(|line| line.strip_prefix('|'));
+    let page = crate::documents::read("docs/channels.md");
+    let rows = page.lines().filter_map(|line| line.strip_prefix('|'));
     let first_column: String = rows.filter_map(|row| row.split('|').next()).collect();
     for name in SETTING_NAMES {
         assert!(first_column.contains(&format!("`{name}`")), "docs/channels.md lacks {name}");

@@ -130,11 +130,11 @@ pub(crate) struct Adapters {
     routes: Routes,
     gateways: Gateways,
     has_gateway_routes: bool,
-    pages: Arc<Pages>,
+    pages: Option<Arc<dyn Pages>>,
 }
 
 impl Adapters {
-    pub(crate) fn new(config: &Config, pages: Arc<Pages>, public_port: u16) -> Self {
+    pub(crate) fn new(config: &Config, pages: Option<Arc<dyn Pages>>, public_port: u16) -> Self {
         Adapters {
             websockets: WebSockets::new(),
             streams: Streams::new(),

@@ -545,10 +545,11 @@ impl Adapters {
             Route::Backup => self.backups.start(io, request)?,
             Route::CanStop => management.can_stop(io, stream, request.query())?,
 
-            Route::Page(page) => return Ok(Some(Response::page(&self.pages, self.pages.get(page), headers))),
+            Route::Page(page) => {
+                return Response::page(self.pages.as_deref(), headers, |pages| Some(pages.get(page))).map(Some);
+            }
             Route::DocsAsset(name) => {
-                let asset = self.pages.docs_asset(name).ok_or(Problem::not_found("File not found."))?;
-                return Ok(Some(Response::page(&self.pages, asset, headers)));
+                return Response::page(self.pages.as_deref(), headers, |pages| pages.docs_asset(name)).map(Some);
             }
             Route::Health => return Ok(Some(Response::message("Success: the node is alive."))),
             Route::Options(allow) => {

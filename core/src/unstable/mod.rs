@@ -19,17 +19,17 @@ export! {
     cursor = base::cursor { Cursor, Since }
     duration = base::duration { DurationError, millis, wait_millis, within }
     error_list = base::error_list { ErrorList }
-    errors = base::error_code { ERROR_CODES }
+    errors = base::error_code { ERROR_CODES, ErrorDescription }
     id = base::id { ChannelId, ClientId, NodeId, NodeSession }
     members = model::members { Member, Members, NodeChange }
     metrics = telemetry::metrics { Counter, Gauge }
     name = base::name { explain_invalid, invalid_rest }
     owner = broker::router::owner { owner_shard }
-    pattern = model::pattern { Pattern, To, envelope, words }
+    pattern = model::pattern { Messages, Pattern, To, envelope, words }
     pusher = protocol::pusher::codec { sign }
     random = base::random { Random }
     text = base::text { decode, decode_piece, is_same_name, size, switch, trim, unmarked, value, whole }
-    web = web { MARKDOWN_BYTES_MAX, Page, PageContext, Pages }
+    web = web { Asset, Page, Pages, base_urls }
     webhook = webhook { CALL_PROGRESS_BYTES, CALL_TIMEOUT, Callable, HOOKS_PER_CHANNEL_MAX, RESPONSE_BYTES_MAX, Url, signature }
 }
 

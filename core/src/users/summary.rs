@@ -90,8 +90,6 @@ impl<'a> NamespaceSummary<'a> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
-
     use super::*;
     use crate::model::settings::SETTINGS;
     use crate::settings::Config;
@@ -99,7 +97,7 @@ mod tests {
 
     #[test]
     fn the_openapi_document_has_the_settings_that_a_summary_shows() {
-        let document: Value = serde_json::from_slice(&crate::web::openapi::document("0")).unwrap();
+        let document = crate::documents::openapi();
         let documented = &document["components"]["schemas"]["Namespace"]["properties"];
         for setting in SETTINGS {
             let json = format!(r#"{{"room":{}}}"#, setting.example);

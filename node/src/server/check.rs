@@ -11,7 +11,7 @@ use wrs_core::boot::{check_rules, check_urls};
 use wrs_core::config::Config;
 use wrs_core::unstable::error_list::ErrorList;
 use wrs_core::unstable::text;
-use wrs_core::unstable::web::MARKDOWN_BYTES_MAX;
+use wrs_pages::MARKDOWN_BYTES_MAX;
 
 use crate::net::certificates::Certificates;
 

@@ -241,7 +241,7 @@ impl Node {
             Failure::cannot_run(format!("cannot get random bytes from the operating system: {error}"))
         })?;
         let port = listen::port(&clients);
-        let mut boot = Boot::new(config.clone(), key, port, readme);
+        let mut boot = Boot::new(config.clone(), key, port, Some(wrs_pages::new(&config, port, readme)));
         let links =
             boot.node_address().map(|address| open_port(address, " for other nodes (WRS_NODE_PORT)")).transpose()?;
         boot.node_port = links.as_ref().map_or(config.node_port, listen::port);

@@ -8,4 +8,5 @@ pub mod cluster;
 pub mod init;
 pub mod jwt;
 pub mod node;
+pub mod pages;
 pub mod shards;

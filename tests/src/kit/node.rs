@@ -174,7 +174,8 @@ impl Node {
         let variables = pairs.map(|(name, value)| (name.into(), value.into()));
         let (mut parsed, options) = Options::parse_os([], variables, &HostFacts::default()).unwrap();
         change(&mut parsed.config);
-        let boot = Boot::new(Arc::new(Config { shards: identity.shards, ..parsed.config }), identity.key, 8080, None);
+        let config = Arc::new(Config { shards: identity.shards, ..parsed.config });
+        let boot = Boot::new(config, identity.key, 8080, Some(super::pages::fixed()));
         let memory = ClientMemory::new(options.client_memory(&boot.config));
         let shards = Shards::new(&boot, |shard| shard.with_client_memory(memory.clone()).with_options(&options));
         let mut node = Node {

@@ -5,6 +5,7 @@
 mod apps;
 mod client_memory;
 mod guards;
+mod pages;
 mod patterns;
 mod routing;
 mod transcripts;

@@ -74,6 +74,17 @@ fn the_broker_and_its_tests_know_no_protocol() {
     assert_eq!(mentions(&broker, &upward), [""; 0]);
 }
 
+/// Otherwise each edit of the manual or of a page would rebuild the core, or its tests.
+#[test]
+fn the_core_compiles_in_neither_the_manual_nor_a_page() {
+    let manifest = include_str!("../../../core/Cargo.toml");
+    let own: Vec<&str> = manifest.lines().filter(|line| line.starts_with("wrs-")).collect();
+    assert_eq!(own, ["wrs-raft.workspace = true", "wrs-storage.workspace = true"]);
+    let mut includes = mentions(&sources("."), &["include_str!", "include_bytes!"]);
+    includes.retain(|line| ["docs/", "pages/", ".md\""].iter().any(|part| line.contains(part)));
+    assert_eq!(includes, [""; 0]);
+}
+
 /// The folders of the broker. Each imports only those after it.
 const BROKER_LAYERS: [&str; 15] = [
     "api",

@@ -6,9 +6,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use wrs_core::config::Config;
 use wrs_core::unstable::pattern::Pattern;
 use wrs_core::unstable::settings::settings;
-use wrs_core::unstable::web::{self, PageContext, Pages};
+use wrs_core::unstable::web;
 use wrs_manual::{Page, SECTIONS, SPECIFICATION};
 
 const README: &str = include_str!("../../../README.md");
@@ -38,18 +39,8 @@ fn every_page_is_served() {
 
 /// Returns a page as a server sends it.
 pub(crate) fn served(page: web::Page) -> String {
-    let context = PageContext {
-        tls: false,
-        domain: "relay.example".to_owned(),
-        public_port: 8080,
-        auth: false,
-        metrics_need_token: false,
-        exposed_without_auth: false,
-        browser_only: false,
-        readme_markdown: None,
-        version: "1.2.3",
-    };
-    String::from_utf8(Pages::new(&context).get(page).body.to_vec()).unwrap()
+    let config = Config { domain: "relay.example".to_owned(), ..Config::default() };
+    String::from_utf8(wrs_pages::new(&config, 8080, None).get(page).body.to_vec()).unwrap()
 }
 
 #[test]

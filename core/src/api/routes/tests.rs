@@ -52,7 +52,7 @@ fn no_row_hides_another() {
 #[test]
 fn the_openapi_document_has_the_same_routes() {
     let shape = |method: &str, path: &str| format!("{} {}", method.to_uppercase(), path.replace("{name}", "{id}"));
-    let document: serde_json::Value = serde_json::from_slice(&crate::web::openapi::document("0")).unwrap();
+    let document = crate::documents::openapi();
     let mut described = BTreeSet::new();
     for (path, item) in document["paths"].as_object().unwrap() {
         let methods = ["get", "post", "put", "patch", "delete"].into_iter().filter(|method| item.get(method).is_some());

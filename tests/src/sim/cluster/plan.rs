@@ -10,9 +10,9 @@ use wrs_core::unstable::control_plane::{Founders, VERSION};
 use wrs_core::unstable::id::NodeId;
 use wrs_core::unstable::members::Member;
 use wrs_core::unstable::settings::PROTOCOL_MIN;
-use wrs_core::unstable::web::{PageContext, Pages};
 
 use super::single_node::plan::Alone;
+use crate::kit::pages;
 use crate::sim::{MILLI, Random};
 
 /// The cluster port of every node.
@@ -348,22 +348,8 @@ impl Plan {
         Founders { cluster: 1 + self.seed, own: id(slot), members }
     }
 
-    /// The boot parameters of the node in a slot. The web pages are the same for every seed, so they are built only once.
+    /// The boot parameters of the node in a slot.
     pub fn boot(&self, slot: usize, pid: u64) -> Boot {
-        static PAGES: std::sync::OnceLock<Arc<Pages>> = std::sync::OnceLock::new();
-        let pages = PAGES.get_or_init(|| {
-            Arc::new(Pages::new(&PageContext {
-                tls: false,
-                domain: "127.0.0.1".to_owned(),
-                public_port: API_PORT,
-                auth: false,
-                metrics_need_token: false,
-                exposed_without_auth: false,
-                browser_only: false,
-                readme_markdown: None,
-                version: "0",
-            }))
-        });
         let mut key = [9; 32];
         key[..8].copy_from_slice(&self.seed.to_le_bytes());
         key[8..16].copy_from_slice(&(slot as u64).to_le_bytes());
@@ -373,7 +359,7 @@ impl Plan {
         let protocol = if older { PROTOCOL_MIN } else { config.protocol };
         Boot {
             config: Arc::new(Config { protocol, ..config }),
-            pages: pages.clone(),
+            pages: Some(pages::fixed()),
             key,
             public_port: API_PORT,
             node_port: NODE_PORT,

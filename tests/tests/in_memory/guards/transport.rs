@@ -153,8 +153,7 @@ const OTHER_ROUTES: &[&str] = &[
 #[test]
 fn every_route_is_a_transport_of_the_table_or_carries_no_messages() {
     let mut routes = Vec::new();
-    let response = World::new(Post, &["WRS_HOOKS=true", "WRS_BROWSER_ONLY=true"]).manage("GET", "/openapi.json", "");
-    let document: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
+    let document = crate::pages::openapi();
     for (path, item) in document["paths"].as_object().unwrap() {
         let methods = ["get", "post", "put", "patch", "delete"].into_iter().filter(|method| item.get(method).is_some());
         routes.extend(methods.map(|method| (method.to_uppercase(), path.clone())));
@@ -169,7 +168,7 @@ fn every_route_is_a_transport_of_the_table_or_carries_no_messages() {
 #[test]
 fn every_route_of_the_openapi_document_exists() {
     let mut world = World::new(Post, &["WRS_HOOKS=true", "WRS_BROWSER_ONLY=true"]);
-    let document: serde_json::Value = serde_json::from_slice(&world.manage("GET", "/openapi.json", "").body).unwrap();
+    let document = crate::pages::openapi();
     // The health checks treat `OPTIONS` like `GET`.
     let paths = document["paths"].as_object().unwrap().iter();
     for (path, item) in paths.filter(|(path, _)| !["/healthz", "/readyz"].contains(&path.as_str())) {

@@ -9,8 +9,7 @@
 
 use http::StatusCode;
 use serde_json::{Deserializer, Value, json};
-
-use crate::base::error_code::{ERROR_CODES, ErrorDescription};
+use wrs_core::unstable::errors::{ERROR_CODES, ErrorDescription};
 
 const PLACEHOLDER: &str = "\"{{errors}}\": ";
 

@@ -1,13 +1,13 @@
 //! The OpenAPI 3.1 document of the REST API, which is served at `GET /openapi.json` and shown on the page `/docs`.
 //!
 //! The document is maintained by hand in `openapi.json`, so that it can be reviewed directly. Only the version, the patterns and the
-//! errors are filled in. It has no effect on routing: the routes are in [`crate::api`], and a test there checks that both agree.
+//! errors are filled in. It has no effect on routing: the routes are in the core's `api` module, and a test there checks that both agree.
 
 use bytes::Bytes;
+use wrs_core::unstable::errors::ERROR_CODES;
+use wrs_core::unstable::pattern::{Pattern, words};
 
 use super::openapi_errors;
-use crate::base::error_code::ERROR_CODES;
-use crate::model::pattern::{Pattern, words};
 
 const DOCUMENT: &str = include_str!("openapi.json");
 

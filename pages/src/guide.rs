@@ -3,11 +3,12 @@
 //! The Markdown is untrusted, because an operator can supply it (`WRS_README_PATH`) and may have copied it from elsewhere. Raw HTML is
 //! therefore shown as text, and links may only point to the web, to an email address or to this node.
 
+use std::collections::BTreeMap;
+
 use pulldown_cmark::{CodeBlockKind, CowStr, Event, HeadingLevel, Options, Parser, Tag, TagEnd, html};
+use wrs_core::unstable::text;
 
 use super::escape;
-use crate::base::boxed_map::BoxedMap;
-use crate::base::text;
 
 /// The maximum size of the Markdown that is rendered, in bytes. Longer input is shown as plain text, because rendering runs at every start
 /// and needs up to fifty times the input's size in memory.
@@ -114,7 +115,7 @@ const SCHEMES: [&str; 5] = ["http", "https", "mailto", "ws", "wss"];
 
 /// Gives every heading an id made of `prefix` and its text, and returns the list of the sections.
 pub(super) fn anchor_headings(events: &mut [Event<'_>], prefix: &str) -> String {
-    let mut taken = BoxedMap::new();
+    let mut taken = BTreeMap::new();
     let mut contents = String::new();
     let mut open: Option<(usize, String)> = None;
     for at in 0..events.len() {
@@ -144,7 +145,7 @@ pub(super) fn anchor_headings(events: &mut [Event<'_>], prefix: &str) -> String 
 
 /// Returns a unique anchor for a heading: its words in lower case, joined by hyphens, with a number if the anchor is already in use.
 /// `taken` maps each anchor in use to the last number that was tried for it.
-fn free_anchor(title: &str, taken: &mut BoxedMap<String, u32>) -> String {
+fn free_anchor(title: &str, taken: &mut BTreeMap<String, u32>) -> String {
     // Markdown viewers drop these two, so the links that work there need the same anchors here.
     let title = title.replace(['\'', '/'], "");
     let words: Vec<String> =

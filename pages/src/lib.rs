@@ -1,18 +1,19 @@
-//! The web pages that a node serves: the landing page, the test client, the API guide and the OpenAPI page. This module also serves the
-//! OpenAPI document and `wrs.js`, the JavaScript client that other sites import.
+//! The web pages that a node serves: the landing page, the test client, the manual and the OpenAPI page. This crate also has the
+//! OpenAPI document and `wrs.js`, the JavaScript client that other sites import. A host passes the result of [`new`] to the core.
 //!
 //! Each asset is built once, on its first request, and later requests clone a [`Bytes`].
 //!
 //! Pages load nothing from other hosts. Styles and scripts are inline, and the `Content-Security-Policy` allows them only by hash, so
 //! injected text cannot run. `wrs.js` is allowed by hash too, so that the manual's examples work in a browser's developer console. WebKit
-//! refuses that import, so the manual sends its readers to the OpenAPI page, which may load the node's own scripts. This module has no
-//! access to tokens, so no page can leak one. All URLs in a page are relative, because a proxy may serve the node below a path prefix.
+//! refuses that import, so the manual sends its readers to the OpenAPI page, which may load the node's own scripts. The pages are built
+//! without any token, so none can leak one. All URLs in a page are relative, because a proxy may serve the node below a path prefix.
+#![forbid(unsafe_code)]
 
 mod guide;
 mod gzip;
 mod lazy;
 mod manual;
-pub(crate) mod openapi;
+mod openapi;
 mod openapi_errors;
 mod patterns;
 mod screenshots;
@@ -22,12 +23,14 @@ use std::sync::Arc;
 pub use guide::MARKDOWN_BYTES_MAX;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 use swagger_ui_redist::{SwaggerUi, SwaggerUiStaticFile};
+use wrs_core::config::Config;
+use wrs_core::unstable::settings::VERSION;
+use wrs_core::unstable::web::{Asset, Page, Pages, base_urls};
 
-use crate::codec::http::FieldBlock;
 use lazy::LazyAsset;
 use screenshots::Screenshots;
 
@@ -46,34 +49,27 @@ const CACHE_PAGE: &str = "no-cache";
 /// The files below `/docs/` may be cached, because they total 1.6 MB and change only with a release.
 const CACHE_FILE: &str = "public, max-age=86400";
 
-/// How many bytes of a body's digest form its `ETag`.
-const ETAG_BYTES: usize = 12;
-
-/// The security headers that every page gets in addition to its own.
-const SECURITY_HEADERS: [(&str, &str); 3] =
-    [("X-Content-Type-Options", "nosniff"), ("Referrer-Policy", "no-referrer"), ("X-Frame-Options", "DENY")];
-
 /// The facts about a node that its pages depend on.
 #[derive(Clone, Debug)]
-pub struct PageContext {
+struct PageContext {
     /// Whether links and examples use `https` and `wss` (`WRS_PUBLIC_SSL`).
-    pub tls: bool,
+    tls: bool,
     /// The public host name or address of the service (`WRS_DOMAIN`).
-    pub domain: String,
+    domain: String,
     /// The public port (`WRS_PUBLIC_API_PORT`).
-    pub public_port: u16,
+    public_port: u16,
     /// Whether the node requires an API token (`WRS_AUTH`). If so, the test client and the console show the sign-in form.
-    pub auth: bool,
+    auth: bool,
     /// Whether `/metrics` needs the API token. If so, the landing page requests it only after the sign-in.
-    pub metrics_need_token: bool,
+    metrics_need_token: bool,
     /// Whether the node listens on a non-loopback address without `WRS_AUTH`. If so, the landing page shows a warning.
-    pub exposed_without_auth: bool,
+    exposed_without_auth: bool,
     /// Whether channels can be created and deleted from a browser's address bar (`WRS_BROWSER_ONLY`).
-    pub browser_only: bool,
+    browser_only: bool,
     /// Markdown that replaces the built-in guide (`WRS_README_PATH`).
-    pub readme_markdown: Option<String>,
+    readme_markdown: Option<String>,
     /// The version of the program.
-    pub version: &'static str,
+    version: &'static str,
 }
 
 impl PageContext {
@@ -82,85 +78,26 @@ impl PageContext {
     }
 }
 
-/// Returns the service's base URLs for HTTP and for WebSockets. The port is omitted if it is the scheme's default.
-pub(crate) fn base_urls(tls: bool, domain: &str, port: u16) -> (String, String) {
-    let (http, ws, implied) = if tls { ("https", "wss", 443) } else { ("http", "ws", 80) };
-    let host = if domain.contains(':') && !domain.starts_with('[') { format!("[{domain}]") } else { domain.to_owned() };
-    let authority = if port == implied { host } else { format!("{host}:{port}") };
-    (format!("{http}://{authority}"), format!("{ws}://{authority}"))
+/// Prepares the pages of a node that listens on `port`, for [`Boot::new`](wrs_core::boot::Boot::new).
+///
+/// `readme` is Markdown that replaces the manual, such as the content of `WRS_README_PATH`.
+pub fn new(config: &Config, port: u16, readme: Option<String>) -> Arc<dyn Pages> {
+    Arc::new(Site::new(&PageContext {
+        tls: config.public_ssl,
+        domain: config.domain.clone(),
+        public_port: config.public_api_port.unwrap_or(port),
+        auth: config.auth.is_some(),
+        metrics_need_token: config.auth.as_ref().is_some_and(|auth| auth.rules.guards("GET", "/metrics")),
+        exposed_without_auth: config.is_open(),
+        browser_only: config.browser_only,
+        readme_markdown: readme,
+        version: VERSION,
+    }))
 }
 
-/// A page with a route of its own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Page {
-    /// `GET /`
-    Landing,
-    /// `GET /client`
-    Client,
-    /// `GET /readme`
-    Readme,
-    /// `GET /docs`
-    Docs,
-    /// `GET /openapi.json`
-    OpenApi,
-    /// `GET /wrs.js`: the client for pages of any origin.
-    Module,
-}
-
-impl Page {
-    /// Every page, in the order of the routes.
-    pub const ALL: [Page; 6] = [Page::Landing, Page::Client, Page::Readme, Page::Docs, Page::OpenApi, Page::Module];
-
-    /// Returns the page's path.
-    pub fn path(self) -> &'static str {
-        match self {
-            Page::Landing => "/",
-            Page::Client => "/client",
-            Page::Readme => "/readme",
-            Page::Docs => "/docs",
-            Page::OpenApi => "/openapi.json",
-            Page::Module => "/wrs.js",
-        }
-    }
-}
-
-/// A response body and its headers.
-#[derive(Clone, Debug)]
-pub struct Asset {
-    /// The `Content-Type`.
-    pub content_type: &'static str,
-    /// The body, which clones share.
-    pub body: Bytes,
-    /// The `Cache-Control`.
-    pub cache_control: &'static str,
-    /// The `Content-Security-Policy`, on HTML only.
-    pub csp: Option<String>,
-    /// The `ETag`, derived from the body.
-    pub etag: String,
-}
-
-impl Asset {
-    fn new(content_type: &'static str, body: Bytes, cache_control: &'static str, csp: Option<String>) -> Self {
-        let etag =
-            format!("\"{}\"", URL_SAFE_NO_PAD.encode(Sha256::digest(&body).get(..ETAG_BYTES).unwrap_or_default()));
-        Asset { content_type, body, cache_control, csp, etag }
-    }
-
-    /// The headers of a 200 response with this body, except for `Content-Type`, `Content-Length` and those that depend on the request.
-    pub fn headers(&self) -> impl Iterator<Item = (&'static str, &str)> {
-        [("Cache-Control", self.cache_control), ("ETag", &self.etag)]
-            .into_iter()
-            .chain(self.csp.as_deref().map(|csp| ("Content-Security-Policy", csp)))
-            .chain(SECURITY_HEADERS)
-    }
-}
-
-/// All pages of a node. Clones share the bodies, so each shard can cheaply hold one.
-#[derive(Clone, Debug)]
-pub struct Pages(Arc<Assets>);
-
+/// All pages and files of a node.
 #[derive(Debug)]
-struct Assets {
+struct Site {
     context: PageContext,
     /// In the order of [`Page::ALL`].
     pages: [LazyAsset; Page::ALL.len()],
@@ -169,31 +106,21 @@ struct Assets {
     screenshots: Screenshots,
 }
 
-impl Pages {
-    /// Prepares the pages. Called once, at start-up.
-    pub fn new(context: &PageContext) -> Self {
+impl Site {
+    fn new(context: &PageContext) -> Self {
         let (pages, docs_style, docs_script, screenshots) = Default::default();
-        let pages = Pages(Arc::new(Assets { context: context.clone(), pages, docs_style, docs_script, screenshots }));
+        let site = Site { context: context.clone(), pages, docs_style, docs_script, screenshots };
         // A custom guide can be expensive to render, so render it now instead of blocking a shard later.
         if context.readme_markdown.is_some() {
-            pages.gzip_of(pages.get(Page::Readme));
+            site.gzip_of(site.get(Page::Readme));
         }
-        pages
+        site
     }
+}
 
-    /// The gzip variant of one of these pages or files, if it has one and a request with these headers accepts it.
-    pub(crate) fn gzip_variant(&self, asset: &Asset, headers: &FieldBlock) -> Option<&Asset> {
-        gzip::is_accepted(headers).then(|| self.gzip_of(asset))?
-    }
-
-    fn gzip_of(&self, asset: &Asset) -> Option<&Asset> {
-        let Assets { pages, docs_style, docs_script, .. } = &*self.0;
-        pages.iter().chain([docs_style, docs_script]).find_map(|known| known.gzip_of(asset))
-    }
-
-    /// Returns a page, and builds it on first use.
-    pub fn get(&self, page: Page) -> &Asset {
-        let Assets { context, pages: [at_root, at_client, at_readme, at_docs, at_openapi, at_module], .. } = &*self.0;
+impl Pages for Site {
+    fn get(&self, page: Page) -> &Asset {
+        let Site { context, pages: [at_root, at_client, at_readme, at_docs, at_openapi, at_module], .. } = self;
         match page {
             Page::Landing => at_root.get(|| landing(context)),
             Page::Client => at_client.get(|| client(context)),
@@ -204,15 +131,16 @@ impl Pages {
         }
     }
 
-    /// Returns the file at `/docs/{name}`, or `None` if neither the OpenAPI page nor the manual has such a file.
-    pub fn docs_asset(&self, name: &str) -> Option<&Asset> {
+    fn docs_asset(&self, name: &str) -> Option<&Asset> {
         match name {
-            "swagger-ui.css" => {
-                Some(self.0.docs_style.get(|| file("text/css; charset=utf-8", SwaggerUiStaticFile::Css)))
-            }
-            "swagger-ui-bundle.js" => Some(self.0.docs_script.get(|| file(SCRIPT, SwaggerUiStaticFile::Js))),
-            _ => self.0.screenshots.get(name),
+            "swagger-ui.css" => Some(self.docs_style.get(|| file("text/css; charset=utf-8", SwaggerUiStaticFile::Css))),
+            "swagger-ui-bundle.js" => Some(self.docs_script.get(|| file(SCRIPT, SwaggerUiStaticFile::Js))),
+            _ => self.screenshots.get(name),
         }
+    }
+
+    fn gzip_of(&self, asset: &Asset) -> Option<&Asset> {
+        self.pages.iter().chain([&self.docs_style, &self.docs_script]).find_map(|known| known.gzip_of(asset))
     }
 }
 
@@ -482,6 +410,10 @@ fn escape(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read as _;
+
+    use flate2::read::GzDecoder;
+
     use super::*;
 
     fn context() -> PageContext {
@@ -499,7 +431,7 @@ mod tests {
     }
 
     fn text(context: &PageContext, page: Page) -> String {
-        String::from_utf8(Pages::new(context).get(page).body.to_vec()).unwrap()
+        String::from_utf8(Site::new(context).get(page).body.to_vec()).unwrap()
     }
 
     fn between<'a>(text: &'a str, from: &str, to: &str) -> &'a str {
@@ -515,7 +447,7 @@ mod tests {
 
     #[test]
     fn the_policy_allows_only_the_inline_style_and_script_of_the_page() {
-        let pages = Pages::new(&context());
+        let pages = Site::new(&context());
         for page in [Page::Landing, Page::Client, Page::Readme, Page::Docs] {
             let asset = pages.get(page);
             let html = std::str::from_utf8(&asset.body).unwrap();
@@ -540,7 +472,7 @@ mod tests {
 
     #[test]
     fn no_page_names_another_host_to_load_from() {
-        let pages = Pages::new(&context());
+        let pages = Site::new(&context());
         for page in [Page::Landing, Page::Client, Page::Readme, Page::Docs] {
             // The manual links to other sites, which loads nothing.
             let link = if page == Page::Readme { "<a " } else { "<a href=\"https://" };
@@ -553,7 +485,7 @@ mod tests {
 
     #[test]
     fn every_address_in_a_page_is_relative() {
-        let pages = Pages::new(&PageContext { browser_only: true, ..context() });
+        let pages = Site::new(&PageContext { browser_only: true, ..context() });
         for page in Page::ALL {
             let text = without_examples(std::str::from_utf8(&pages.get(page).body).unwrap());
             for what in [
@@ -574,7 +506,7 @@ mod tests {
 
     #[test]
     fn every_placeholder_is_filled_and_the_current_page_is_marked() {
-        let pages = Pages::new(&context());
+        let pages = Site::new(&context());
         for page in [Page::Landing, Page::Client, Page::Readme, Page::Docs] {
             let html = std::str::from_utf8(&pages.get(page).body).unwrap();
             assert!(!without_examples(html).contains("{{"), "{page:?}");
@@ -641,7 +573,7 @@ mod tests {
 
     #[test]
     fn the_openapi_page_finds_its_files_and_nothing_else() {
-        let pages = Pages::new(&context());
+        let pages = Site::new(&context());
         let html = std::str::from_utf8(&pages.get(Page::Docs).body).unwrap();
         for name in ["swagger-ui.css", "swagger-ui-bundle.js"] {
             assert!(html.contains(&format!("`docs/{name}${{query}}`")), "{name}");
@@ -654,7 +586,7 @@ mod tests {
 
     #[test]
     fn every_response_has_a_content_type_and_forbids_sniffing() {
-        let pages = Pages::new(&context());
+        let pages = Site::new(&context());
         for page in Page::ALL {
             let headers: Vec<_> = pages.get(page).headers().collect();
             assert!(headers.contains(&("X-Content-Type-Options", "nosniff")), "{page:?}");
@@ -671,26 +603,41 @@ mod tests {
 
     #[test]
     fn comments_of_the_module_are_not_served() {
-        let pages = Pages::new(&context());
+        let pages = Site::new(&context());
         let body = std::str::from_utf8(&pages.get(Page::Module).body).unwrap();
         assert!(body.starts_with("// wrs ") && body.matches("//").count() == 1 && !body.contains("/*"), "{body}");
     }
 
     #[test]
     fn a_page_is_built_on_its_first_request_unless_it_is_the_operators() {
-        let built = |pages: &Pages| pages.0.pages.each_ref().map(LazyAsset::is_built);
-        let pages = Pages::new(&context());
+        let built = |site: &Site| site.pages.each_ref().map(LazyAsset::is_built);
+        let pages = Site::new(&context());
         assert_eq!(built(&pages), [false; 6]);
         pages.get(Page::Module);
         assert_eq!(built(&pages), Page::ALL.map(|page| page == Page::Module));
-        let own = Pages::new(&PageContext { readme_markdown: Some("# Ours".to_owned()), ..context() });
+        let own = Site::new(&PageContext { readme_markdown: Some("# Ours".to_owned()), ..context() });
         assert_eq!(built(&own), Page::ALL.map(|page| page == Page::Readme));
     }
 
     #[test]
-    fn a_clone_shares_every_body() {
-        let pages = Pages::new(&context());
-        let clone = pages.clone();
-        assert_eq!(pages.get(Page::Client).body.as_ptr(), clone.get(Page::Client).body.as_ptr());
+    fn every_page_has_a_gzip_variant_with_the_same_content() {
+        let pages = Site::new(&context());
+        for page in Page::ALL {
+            let plain = pages.get(page);
+            let gzip = pages.gzip_of(plain).unwrap();
+            let mut decoded = Vec::new();
+            GzDecoder::new(&gzip.body[..]).read_to_end(&mut decoded).unwrap();
+            assert!(decoded == plain.body, "{page:?}");
+            assert_ne!(plain.etag, gzip.etag);
+            assert_eq!((&plain.csp, plain.content_type), (&gzip.csp, gzip.content_type));
+            let again = pages.gzip_of(pages.get(page)).unwrap();
+            assert_eq!(again.body.as_ptr(), gzip.body.as_ptr(), "{page:?} is compressed only once");
+        }
+    }
+
+    #[test]
+    fn a_page_over_the_size_limit_has_no_gzip_variant() {
+        let pages = Site::new(&PageContext { readme_markdown: Some("word ".repeat(250_000)), ..context() });
+        assert!(pages.gzip_of(pages.get(Page::Readme)).is_none());
     }
 }

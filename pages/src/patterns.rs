@@ -2,9 +2,9 @@
 //! client. Everything, including the diagrams, is generated from the table of patterns.
 
 use serde_json::json;
+use wrs_core::unstable::pattern::{Messages, Pattern, To};
 
 use super::escape;
-use crate::model::pattern::{Messages, Pattern, To};
 
 /// The number of patterns, formatted for the start of a heading.
 pub(super) fn count() -> String {
