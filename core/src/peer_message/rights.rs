@@ -1,6 +1,6 @@
 //! The messages with which shards ask the application's authorization backend, through shard 0, what a user may do on a channel.
 //!
-//! A *question* is one such request of a shard, for one or more channels. A *recheck* asks again for existing subscriptions.
+//! A *lookup* finds the rights of one JWT on one or more channels. A *recheck* asks again for existing subscriptions.
 
 use std::sync::Arc;
 
@@ -9,11 +9,11 @@ use crate::auth::identity::Identity;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 
-/// One channel of a question.
+/// One channel of a lookup.
 #[derive(Clone, Debug)]
-pub(crate) struct Query {
-    /// The number of the question on its shard.
-    pub(crate) question: u64,
+pub(crate) struct ChannelLookup {
+    /// The number of the lookup on its shard.
+    pub(crate) lookup: u64,
     pub(crate) identity: Arc<Identity>,
     pub(crate) channel: ChannelName,
     /// When its request must have started. A recheck has no deadline.
@@ -37,11 +37,11 @@ impl std::ops::AddAssign for RecheckCounts {
 /// A message within a node.
 #[derive(Clone, Debug)]
 pub(crate) enum RightsMessage {
-    /// To shard 0. Each query gets exactly one `Response`.
-    Ask(Vec<Query>),
+    /// To shard 0. Each channel gets exactly one `Response`.
+    Ask(Vec<ChannelLookup>),
     /// The response may be reused before `until`.
     Response {
-        question: u64,
+        lookup: u64,
         channel: ChannelName,
         response: BackendResponse,
         until: Time,

@@ -1,8 +1,8 @@
 //! Rights that the application's HTTP backend grants (`authorize` in a namespace), and *rechecks*, which ask it again about connected
 //! clients.
 //!
-//! Shard 0 makes the node's requests (`requests`) and has its cache, so the limits are exact and concurrent questions share one
-//! request. The other shards ask it (`questions`) and keep copies of its responses. A subscription *holds* its response (`holds`), so
+//! Shard 0 makes the node's requests (`requests`) and has its cache, so the limits are exact and concurrent lookups share one
+//! request. The other shards ask it (`lookups`) and keep copies of its responses. A subscription *holds* its response (`holds`), so
 //! delivery has no further check.
 //!
 //! A recheck starts on shard 0 of each node, which forgets the matching responses and discards those in flight. Shard 0 then passes the
@@ -11,8 +11,8 @@
 
 mod holds;
 mod limits;
+mod lookups;
 mod places;
-mod questions;
 mod rechecks;
 mod requests;
 
@@ -38,7 +38,7 @@ use crate::users::rights_cache::RightsCache;
 use crate::webhook::UrlResponse;
 use holds::Holds;
 pub(crate) use holds::{Hold, Holder};
-use questions::{Asker, Question, Questions};
+use lookups::{Lookup, Lookups, Purpose};
 pub(in crate::broker) use rechecks::Requester;
 use rechecks::{Reports, Runs};
 use requests::Requests;
@@ -81,7 +81,7 @@ fn cache_response(
 pub(in crate::broker) struct BackendRights {
     cache: RightsCache,
     holds: Holds,
-    questions: Questions,
+    lookups: Lookups,
     runs: Runs,
     requests: Requests,
     reports: Reports,
@@ -122,20 +122,20 @@ impl BackendRights {
                 None => missing.push(channel),
             }
         }
-        if let Some(question) = self.questions.add(bus, Asker::Adapter(tag), identity.clone(), known, missing) {
-            self.notify(bus, tag, question);
+        if let Some(lookup) = self.lookups.start(bus, Purpose::Client(tag), identity.clone(), known, missing) {
+            self.notify(bus, tag, lookup);
         }
     }
 
-    fn notify(&self, bus: &mut Bus, tag: Tag, Question { identity, responses, .. }: Question) {
+    fn notify(&self, bus: &mut Bus, tag: Tag, Lookup { identity, responses, .. }: Lookup) {
         let responses =
             BackendResponses { token: identity.token(), generation: self.cache.generation(), by_channel: responses };
         bus.notify(tag, Notification::BackendResponded(Arc::new(responses)));
     }
 
-    /// Sends the questions of the current input to shard 0.
+    /// Sends the lookups of the current input to shard 0.
     pub(in crate::broker) fn flush(&mut self, bus: &mut Bus) {
-        self.questions.flush(bus);
+        self.lookups.flush(bus);
     }
 
     /// Returns the scope of the responses that have become void, if any.
@@ -148,20 +148,20 @@ impl BackendRights {
     ) -> Option<Scope> {
         let mut withdrawn = None;
         match message {
-            RightsMessage::Ask(queries) => {
-                for query in queries {
-                    self.requests.ask(bus, namespaces, &self.cache, from, query);
+            RightsMessage::Ask(channels) => {
+                for channel in channels {
+                    self.requests.ask(bus, namespaces, &self.cache, from, channel);
                 }
                 self.requests.start_queued(bus);
             }
-            RightsMessage::Response { question, channel, response, until } => {
-                self.on_backend_response(bus, namespaces, question, channel, (response, until));
+            RightsMessage::Response { lookup, channel, response, until } => {
+                self.on_backend_response(bus, namespaces, lookup, channel, (response, until));
             }
             RightsMessage::Forget => self.forget(bus, &Scope::default()),
             RightsMessage::Recheck(number, scope) => {
                 self.forget(bus, &scope);
                 self.runs.start(number, scope.clone(), scope.user.as_ref().map(|user| users.of(user).collect()));
-                self.runs.advance(bus, &self.holds, &mut self.questions);
+                self.runs.advance(bus, &self.holds, &mut self.lookups);
                 withdrawn = Some(scope);
             }
             RightsMessage::Rechecked(number, counts) => self.reports.on_shard_finished(bus, number, counts),
@@ -174,29 +174,29 @@ impl BackendRights {
         &mut self,
         bus: &mut Bus,
         namespaces: &Namespaces,
-        question: u64,
+        lookup: u64,
         channel: ChannelName,
         (response, until): (BackendResponse, Time),
     ) {
         // On shard 0, a recheck may have removed the response from the cache since it was sent.
         if let (Ok(permissions), Some(identity), false) =
-            (&response, self.questions.identity(question), bus.is_first_shard())
+            (&response, self.lookups.identity(lookup), bus.is_first_shard())
         {
             cache_response(bus, &mut self.cache, identity, &channel, (*permissions, until));
         }
-        let Some(question) = self.questions.on_backend_response(question, channel, response) else { return };
-        match question.asker {
-            Asker::Adapter(tag) => self.notify(bus, tag, question),
-            Asker::Recheck(number, conn) => {
-                self.runs.on_question_complete(bus, namespaces, &mut self.holds, (number, conn), &question);
-                self.runs.advance(bus, &self.holds, &mut self.questions);
+        let Some(lookup) = self.lookups.on_backend_response(lookup, channel, response) else { return };
+        match lookup.purpose {
+            Purpose::Client(tag) => self.notify(bus, tag, lookup),
+            Purpose::Recheck(number, conn) => {
+                self.runs.on_lookup_complete(bus, namespaces, &mut self.holds, (number, conn), &lookup);
+                self.runs.advance(bus, &self.holds, &mut self.lookups);
             }
         }
     }
 
     fn forget(&mut self, bus: &mut Bus, scope: &Scope) {
         self.cache.forget(scope);
-        self.questions.forget(bus, scope);
+        self.lookups.repeat(bus, scope);
     }
 
     /// On shard 0: a node asks for a recheck.
@@ -250,7 +250,7 @@ impl BackendRights {
         self.requests.on_timer(bus);
         self.requests.start_queued(bus);
         self.runs.continue_review(bus);
-        self.runs.advance(bus, &self.holds, &mut self.questions);
+        self.runs.advance(bus, &self.holds, &mut self.lookups);
         self.cache.remove_expired(bus.now, bus.scaled(SWEEP_MAX));
         self.schedule(bus);
     }

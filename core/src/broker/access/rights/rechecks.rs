@@ -6,7 +6,7 @@
 //! Rechecks wait for the review.
 
 use super::holds::{Hold, Holds};
-use super::questions::{Asker, Question, Questions};
+use super::lookups::{Lookup, Lookups, Purpose};
 use super::send;
 use crate::auth::backend_response::Scope;
 use crate::base::allowance::Allowance;
@@ -25,7 +25,7 @@ use crate::users::union;
 /// The most rechecks that a node runs at once.
 const RECHECKS_MAX: usize = 1_024;
 /// The most connections of a shard that one recheck asks about at once.
-const QUESTIONS_MAX: usize = 32;
+const LOOKUPS_MAX: usize = 32;
 /// The work of reviewing the subscriptions of one connection, in the unit of an [`Allowance`].
 const REVIEW_COST: usize = 32 << 10;
 
@@ -43,7 +43,7 @@ struct Run {
     scope: Scope,
     /// `None` once the recheck has visited all connections.
     remaining: Option<Remaining>,
-    questions: usize,
+    lookups: usize,
     counts: RecheckCounts,
 }
 
@@ -58,7 +58,7 @@ impl Run {
     }
 
     fn can_continue(&self) -> bool {
-        self.remaining.is_some() && self.questions < QUESTIONS_MAX
+        self.remaining.is_some() && self.lookups < LOOKUPS_MAX
     }
 }
 
@@ -75,7 +75,7 @@ impl Runs {
     /// `of_user` are the connections of the scope's user, if it has one. Call [`Runs::advance`] afterwards.
     pub(super) fn start(&mut self, number: u64, scope: Scope, of_user: Option<Vec<ConnId>>) {
         let remaining = Some(of_user.map_or(Remaining::After(None), Remaining::Listed));
-        self.by_number.insert(number, Run { scope, remaining, questions: 0, counts: RecheckCounts::default() });
+        self.by_number.insert(number, Run { scope, remaining, lookups: 0, counts: RecheckCounts::default() });
     }
 
     /// Whether a recheck only waits for the next iteration.
@@ -101,7 +101,7 @@ impl Runs {
     }
 
     /// Asks about further connections, and reports the rechecks that have finished.
-    pub(super) fn advance(&mut self, bus: &mut Bus, holds: &Holds, questions: &mut Questions) {
+    pub(super) fn advance(&mut self, bus: &mut Bus, holds: &Holds, lookups: &mut Lookups) {
         if self.review.is_some() {
             return;
         }
@@ -116,12 +116,12 @@ impl Runs {
                 // The holds of a connection have one token, and each has another channel.
                 let Some(identity) = matching.first().map(|hold| hold.identity.clone()) else { continue };
                 let channels = matching.iter().map(|hold| hold.channel.clone()).collect();
-                questions.add(bus, Asker::Recheck(*number, conn), identity, BoxedMap::new(), channels);
-                run.questions += 1;
+                lookups.start(bus, Purpose::Recheck(*number, conn), identity, BoxedMap::new(), channels);
+                run.lookups += 1;
                 run.counts.checked += matching.len() as u64;
             }
 
-            let is_done = run.remaining.is_none() && run.questions == 0;
+            let is_done = run.remaining.is_none() && run.lookups == 0;
             if is_done {
                 send(bus, FIRST_SHARD, RightsMessage::Rechecked(*number, run.counts));
             }
@@ -130,19 +130,19 @@ impl Runs {
     }
 
     /// Applies the responses about a connection. A hold that has a newer token by now was checked by its refresh.
-    pub(super) fn on_question_complete(
+    pub(super) fn on_lookup_complete(
         &mut self,
         bus: &mut Bus,
         namespaces: &Namespaces,
         holds: &mut Holds,
         (number, conn): (u64, ConnId),
-        question: &Question,
+        lookup: &Lookup,
     ) {
-        let current = holds.of(conn).filter(|(_, hold)| hold.identity.token() == question.identity.token());
+        let current = holds.of(conn).filter(|(_, hold)| hold.identity.token() == lookup.identity.token());
         let current: Vec<_> = current.map(|(holder, hold)| (holder, hold.clone())).collect();
         let mut ended = 0;
         for (holder, hold) in current {
-            let Some(response) = question.responses.get(&hold.channel) else { continue };
+            let Some(response) = lookup.responses.get(&hold.channel) else { continue };
             let by_rules = permissions(namespaces, Some(&hold.identity), &hold.channel);
             let change = match response.clone() {
                 Ok(response) if union(by_rules, response).includes(hold.needs) => {
@@ -162,7 +162,7 @@ impl Runs {
             });
         }
         if let Some(run) = self.by_number.get_mut(&number) {
-            run.questions -= 1;
+            run.lookups -= 1;
             run.counts.ended += ended;
         }
     }

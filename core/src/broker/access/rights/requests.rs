@@ -1,4 +1,4 @@
-//! On shard 0: the node's HTTP requests to the application's authorization backends. Queries about the same JWT share a request.
+//! On shard 0: the node's HTTP requests to the application's authorization backends. Lookups for the same JWT share a request.
 //!
 //! Clients get an error at a request's `timeout`, but the request stays open as *overdue* if the limits in `places` allow that. Their
 //! retries join it, and its late response is cached. A *recheck*, which asks again about connected clients, or a reload discards it like
@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::limits::{FailureLog, RequestStart, TimedOutUsers, UserRates};
+use super::lookups::WAIT_MAX;
 use super::places::{Kind, Places, Start};
-use super::questions::WAIT_MAX;
 use super::{cache_response, send, unavailable};
 use crate::auth::backend_response::{BackendError, BackendResponse, Scope};
 use crate::auth::identity::{Identity, Rights, TokenId};
@@ -22,7 +22,7 @@ use crate::base::timers::Timers;
 use crate::broker::bus::Bus;
 use crate::effect::Effect;
 use crate::model::name::ChannelName;
-use crate::peer_message::rights::{Query, RightsMessage};
+use crate::peer_message::rights::{ChannelLookup, RightsMessage};
 use crate::telemetry::metrics::Counter;
 use crate::users::backend::OPEN_TIME_MAX;
 use crate::users::namespaces::Namespaces;
@@ -38,7 +38,7 @@ const GATHER_TIME: Duration = Duration::from_millis(10);
 #[derive(Clone, Copy, Debug)]
 struct Waiter {
     shard: ShardId,
-    question: u64,
+    lookup: u64,
     asked_at: Time,
     /// When the HTTP request for this waiter must have started. `None` for a recheck.
     deadline: Option<Time>,
@@ -46,7 +46,7 @@ struct Waiter {
 
 impl Waiter {
     fn respond(self, bus: &mut Bus, channel: &ChannelName, response: BackendResponse, until: Time) {
-        let message = RightsMessage::Response { question: self.question, channel: channel.clone(), response, until };
+        let message = RightsMessage::Response { lookup: self.lookup, channel: channel.clone(), response, until };
         send(bus, self.shard, message);
     }
 }
@@ -154,9 +154,9 @@ impl Requests {
         namespaces: &Namespaces,
         cache: &RightsCache,
         from: ShardId,
-        Query { question, identity, channel, deadline }: Query,
+        ChannelLookup { lookup, identity, channel, deadline }: ChannelLookup,
     ) {
-        let waiter = Waiter { shard: from, question, asked_at: bus.now, deadline };
+        let waiter = Waiter { shard: from, lookup, asked_at: bus.now, deadline };
         match cache.cached(bus.now, &identity, &channel) {
             Some((permissions, until)) => waiter.respond(bus, &channel, Ok(permissions), until),
             None => self.add(bus, namespaces, (&identity, channel), waiter, deadline.is_some()),
@@ -172,7 +172,7 @@ impl Requests {
         waiter: Waiter,
         is_metered: bool,
     ) {
-        // The namespaces may have been reloaded since the question was asked. A token that lists its rights gets no others.
+        // The namespaces may have been reloaded since the lookup began. A token that lists its rights gets no others.
         let Some(endpoint) = namespaces.endpoint(&channel).filter(|_| matches!(identity.rights(), Rights::Rules(_)))
         else {
             return waiter.respond(bus, &channel, Ok(NOTHING), bus.now);
