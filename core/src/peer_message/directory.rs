@@ -40,9 +40,9 @@ impl Change {
     }
 }
 
-/// What a relayed message contains, and who receives it.
+/// What an indirect publish contains, and who receives it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Relayed {
+pub(crate) enum IndirectPayload {
     /// Frames for all subscribers.
     Frames(Bytes),
     /// Frames that the sender has already delivered to its own subscribers.
@@ -52,18 +52,18 @@ pub(crate) enum Relayed {
 
 /// A message that a shard without a route publishes through the directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Relay {
+pub(crate) struct IndirectPublish {
     pub(crate) channel: ChannelId,
     pub(crate) from: ClientId,
-    pub(crate) payload: Relayed,
+    pub(crate) payload: IndirectPayload,
 }
 
-impl Relay {
+impl IndirectPublish {
     /// The message's cost in a flow control window: the payload and a fixed queue overhead.
     pub(crate) fn weight(&self) -> usize {
         match &self.payload {
-            Relayed::Frames(frames) | Relayed::FramesForOthers(frames) => QUEUE_OVERHEAD + frames.len(),
-            Relayed::Broadcast(message) => message.weight(),
+            IndirectPayload::Frames(frames) | IndirectPayload::FramesForOthers(frames) => QUEUE_OVERHEAD + frames.len(),
+            IndirectPayload::Broadcast(message) => message.weight(),
         }
     }
 }
@@ -108,8 +108,8 @@ pub(crate) enum DirectoryMessage {
     Synced,
 
     /// To the directory.
-    Relay(Relay),
-    /// From the directory: flow control credit for relayed messages.
+    Publish(IndirectPublish),
+    /// From the directory: flow control credit for indirect publishes.
     Credit(usize),
 
     /// To the directory: the sender now has this many subscribers.

@@ -30,7 +30,7 @@ pub(crate) struct Matched {
 
 impl Matched {
     /// The batch's cost in bytes, in the flow control window of the shard that passes it on.
-    pub(crate) fn relay_weight(&self) -> usize {
+    pub(crate) fn weight(&self) -> usize {
         QUEUE_OVERHEAD + self.frames.len()
     }
 }

@@ -72,7 +72,7 @@ impl Bus<'_> {
 
     pub(in crate::broker) fn give_credit(&mut self, credits: impl IntoIterator<Item = Credit>) {
         for (peer, bytes) in credits {
-            match self.router.windows.relay_shard(peer) {
+            match self.router.windows.indirect_shard(peer) {
                 Some(shard) => self.send_to_shard(shard, DirectoryMessage::Credit(bytes)),
                 None => self.send_to(peer, LinkMessage::Credit { bytes }),
             }

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::relay;
+use super::indirect;
 use crate::base::id::{ChannelId, ConnId, FIRST_SHARD, ShardId};
 use crate::base::name::ChannelName;
 use crate::broker::bus::Bus;
@@ -75,9 +75,9 @@ pub(in crate::broker) fn publish(
         recipients.send(bus, Some(conn), batch);
         return None;
     }
-    let weight = batch.relay_weight();
+    let weight = batch.weight();
     bus.send_to_shard(shard, NodeCommand::Wildcards(WildcardCommand::Forward(Box::new(batch))));
-    bus.router.charge(bus.router.windows.relay_peer(shard), weight, Some(conn), bus.out);
+    bus.router.charge(bus.router.windows.indirect_peer(shard), weight, Some(conn), bus.out);
     Some((bus.node_session(), shard))
 }
 
@@ -97,7 +97,7 @@ pub(in crate::broker) fn on_forward(bus: &mut Bus, from: ShardId, batch: &Matche
         recipients.send(bus, None, batch.clone());
         recipients.full_peer(bus)
     });
-    relay::credit(bus, from, batch.relay_weight(), full);
+    indirect::credit(bus, from, batch.weight(), full);
 }
 
 /// On shard 0: passes a batch from another node on to the siblings. Returns one whose window is full.

@@ -2,7 +2,7 @@
 //!
 //! The channel's id selects that shard, so it never moves. The *route* lists the shards with subscribers, and whether other nodes have any.
 //! A shard registers there before its first subscription is confirmed. It then holds a copy of the route, which the directory updates, and
-//! its subscribers publish directly. Other publishers [`relay`] their messages through the directory. Shard 0 builds its own route from the
+//! its subscribers publish directly. Other publishers take the [`indirect`] path through the directory. Shard 0 builds its own route from the
 //! announcements in [`interest`].
 //!
 //! A req-repl channel has its route on every shard instead, because a request without a recipient is refused at once. Its
@@ -11,11 +11,11 @@
 pub(super) mod counts;
 pub(super) mod departures;
 pub(super) mod forwarding;
+pub(super) mod indirect;
 pub(super) mod interest;
 pub(super) mod introductions;
 pub(super) mod publisher_reports;
 pub(super) mod recounts;
-pub(super) mod relay;
 pub(super) mod usage;
 pub(super) mod wake_ups;
 

@@ -3,7 +3,7 @@
 use crate::base::id::{ChannelId, ShardId};
 use crate::broker::Broker;
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
-use crate::broker::directory::{self, counts, relay, usage};
+use crate::broker::directory::{self, counts, indirect, usage};
 use crate::context::Cx;
 use crate::peer_message::PeerId;
 use crate::peer_message::directory::DirectoryMessage;
@@ -13,14 +13,14 @@ impl Broker {
         let is_stale = message.ends_with_session() && self.status.is_behind(PeerId::Shard(from));
         let bus = &mut self.shared.bus(cx);
         match message {
-            DirectoryMessage::Relay(message) => {
+            DirectoryMessage::Publish(message) => {
                 let (channel, weight) = (message.channel, message.weight());
-                let full = if is_stale { None } else { relay::forward(bus, from, message) };
-                relay::credit(bus, from, weight, full);
+                let full = if is_stale { None } else { indirect::forward(bus, from, message) };
+                indirect::credit(bus, from, weight, full);
                 usage::on_use(bus, channel, bus.now);
             }
             _ if is_stale => {}
-            DirectoryMessage::Credit(bytes) => bus.take_credit(bus.router.windows.relay_peer(from), bytes),
+            DirectoryMessage::Credit(bytes) => bus.take_credit(bus.router.windows.indirect_peer(from), bytes),
 
             DirectoryMessage::Registered(channel, route) => {
                 directory::on_registered(bus, channel, route);

@@ -7,7 +7,7 @@ use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Key, ShardAddr};
 use crate::broker::router::owner::owner_shard;
 use crate::model::members::Members;
-use crate::peer_message::directory::{Relay, Relayed};
+use crate::peer_message::directory::{IndirectPayload, IndirectPublish};
 use crate::peer_message::ephemeral::EphemeralBroadcast;
 
 /// Every live node, and its number of shards.
@@ -37,8 +37,8 @@ pub(in crate::broker) fn broadcast_through_directory(
     if is_directory {
         bus.broadcast(source, channel, from, message.clone());
     } else {
-        let relay = Relay { channel, from, payload: Relayed::Broadcast(message.clone()) };
-        bus.router.relay(relay, source, bus.out);
+        let publish = IndirectPublish { channel, from, payload: IndirectPayload::Broadcast(message.clone()) };
+        bus.router.publish_indirectly(publish, source, bus.out);
     }
     is_directory
 }

@@ -34,7 +34,7 @@ use crate::codec::frame;
 use crate::codec::frame::text_frame;
 use crate::codec::message::Kind;
 use crate::model::presence::{Member, PresenceSet};
-use crate::peer_message::directory::{Relay, Relayed};
+use crate::peer_message::directory::{IndirectPayload, IndirectPublish};
 use crate::peer_message::ephemeral::{EphemeralBroadcast, EphemeralUnicast};
 use crate::telemetry::metrics::Counter;
 use membership::Sweep;
@@ -432,8 +432,8 @@ impl EphemeralChannels {
         let EphemeralMessage { channel, from, text, source, is_direct } = message;
         if !is_direct && !bus.membership().is_directory(channel) {
             // The directory also delivers to this shard, so the messages of all backends on this node keep their order.
-            let relay = Relay { channel, from, payload: Relayed::Frames(text_frame(text)) };
-            return bus.router.relay(relay, source, bus.out);
+            let publish = IndirectPublish { channel, from, payload: IndirectPayload::Frames(text_frame(text)) };
+            return bus.router.publish_indirectly(publish, source, bus.out);
         }
         // A channel without an entry has no subscribers anywhere.
         let Some(slot) = bus.router.table.find(channel) else { return };

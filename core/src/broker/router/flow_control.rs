@@ -39,7 +39,7 @@ pub(crate) type Credit = (PeerId, usize);
 /// The flow control windows to all peers.
 #[derive(Debug)]
 pub(crate) struct Windows {
-    /// One per shard, and then those of [`Windows::relay_peer`].
+    /// One per shard, and then those of [`Windows::indirect_peer`].
     shards: Vec<Window>,
     shard_count: u16,
     nodes: BoxedMap<NodeSession, Window>,
@@ -56,13 +56,13 @@ impl Windows {
         Windows { shards: windows, shard_count: shards, nodes: BoxedMap::new(), size, excess: 0 }
     }
 
-    /// The peer that stands for the messages which are relayed to or from a sibling. It is not the address of a shard.
-    pub(crate) fn relay_peer(&self, shard: ShardId) -> PeerId {
+    /// The peer that stands for the messages which a directory passes on for a sibling. It is not the address of a shard.
+    pub(crate) fn indirect_peer(&self, shard: ShardId) -> PeerId {
         PeerId::Shard(ShardId(self.shard_count.saturating_add(shard.0)))
     }
 
-    /// The inverse of [`Windows::relay_peer`].
-    pub(crate) fn relay_shard(&self, peer: PeerId) -> Option<ShardId> {
+    /// The inverse of [`Windows::indirect_peer`].
+    pub(crate) fn indirect_shard(&self, peer: PeerId) -> Option<ShardId> {
         let PeerId::Shard(shard) = peer else { return None };
         shard.0.checked_sub(self.shard_count).map(ShardId)
     }

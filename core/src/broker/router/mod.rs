@@ -4,7 +4,7 @@
 //! shards. Only flow control credit and reports of undeliverable replies travel upstream. For round-robin patterns, the
 //! publisher's shard holds the messages until the channel's owner has assigned them (`Router::assign`,
 //! `Router::on_assigned`). A publisher that is not subscribed sends through the channel's *directory*, the shard that knows where it has
-//! subscribers (`relay`). Traffic between nodes passes through shard 0 of each node.
+//! subscribers (`indirect`). Traffic between nodes passes through shard 0 of each node.
 //!
 //! Messages from one read with the same route form a batch, so a subscriber costs one reference per batch. A batch is
 //! encoded once per [`Encoding`]. The router sends clients no messages of its own. It returns a [`PublishError`] for an
@@ -16,13 +16,13 @@ pub(crate) mod authority;
 pub(super) mod export;
 pub(crate) mod flow_control;
 mod history;
+mod indirect;
 pub(crate) mod membership;
 mod meta;
 pub(crate) mod owner;
 mod peers;
 mod publishers;
 pub(super) mod registrations;
-mod relay;
 mod shares;
 mod skipping;
 
@@ -426,7 +426,7 @@ impl Router {
             self.offer_to_wildcards(&sender, frames);
         }
         if !self.publishes_directly(&sender) {
-            return self.relay_to_others(sender, frames, out);
+            return self.publish_to_others_indirectly(sender, frames, out);
         }
         let (from, channel) = (sender.client, sender.channel);
         let publish = || LinkMessage::Publish { channel, frames: frames.clone(), from, back };
