@@ -65,7 +65,9 @@ fn has_webhooks(bus: &Bus) -> bool {
 impl Flush {
     /// On shard 0: starts the flush if necessary. Returns whether it has ended, which it does by `deadline`.
     pub(in crate::broker) fn run(&mut self, bus: &mut Bus, store: &HistoryStore, deadline: Time) -> bool {
-        if self.stage == Stage::Running && bus.authority().has_opened() && (store.has_own_feeds() || has_webhooks(bus))
+        if self.stage == Stage::Running
+            && bus.authority().has_opened()
+            && (store.has_local_feeds() || has_webhooks(bus))
         {
             self.stage = Stage::Feeds;
             self.deadline = deadline;
@@ -121,7 +123,7 @@ impl Flush {
         let next = match self.stage {
             Stage::Running | Stage::Done => return false,
             Stage::Feeds if has_successor => (is_handed_over || !feeds.has_markers()).then_some(Stage::Markers),
-            Stage::Feeds => (!store.has_own_feeds() || self.is_flushed(bus, store, false)).then_some(Stage::Markers),
+            Stage::Feeds => (!store.has_local_feeds() || self.is_flushed(bus, store, false)).then_some(Stage::Markers),
             Stage::Markers => feeds.are_markers_released().then_some(Stage::Webhooks),
             Stage::Webhooks => {
                 (has_successor || !has_webhooks(bus) || self.is_flushed(bus, store, true)).then_some(Stage::Done)

@@ -8,7 +8,7 @@
 //! | `channels` | `open`, `choose_store`, `propose`, `deletion_steps` | `broker/channels` |
 //! | `requests` | `append`, `read`, `unfollow`, `describe`, `close_if_empty` | publishers, readers, statistics, eviction |
 //! | `consumers` | `consume`, `read_next`, `set_offset` | webhooks |
-//! | `feeds` | `backlog`, `confirm`, `occupancy` | feeds |
+//! | `feeds` | `take_backlog`, `confirm`, `occupancy` | feeds |
 //! | `wildcards` | `watch`, `read_latest` | wildcards |
 //! | `copying` | `destination`, `copy_part` | the conversion of a channel to a durable one |
 //! | `lifecycle` | changes of the catalogue and the cluster, peer messages, timers | `broker/lifecycle`, `broker/dispatch` |
@@ -40,6 +40,7 @@ pub(super) use redis::definitions::AppliedDefinitions;
 pub(super) use redis::entries::{EntryUpdates, announce_retentions};
 pub(super) use redis::occupancy::StoredOccupancy;
 pub(super) use requests::*;
+pub(super) use wildcards::Names;
 
 use super::bus::Bus;
 use super::bus::interface::Key;

@@ -1,5 +1,16 @@
 //! The store's interface for wildcard subscriptions: *watching* a namespace for the new messages of all its channels, and reading the
 //! latest message of many channels for a subscription's snapshot.
+//!
+//! A subscription takes these steps. Results arrive later as [`WatchEvent`]s, which `consumers/wildcards` handles.
+//!
+//! | Step | Call | Result |
+//! |---|---|---|
+//! | 1. Get the new messages | `watch` | `Appended`, or `WildcardMessage`s from the primaries in memory |
+//! | 2. Wait until none can be missed | `is_watching` | If it returns false, `Watching` |
+//! | 3. List a page of channels | `list_names` | The names, or later `Names` |
+//! | 4. Read their latest messages | `read_latest` | One `Latest` for each request that it has sent |
+//!
+//! After `Interrupted`, or the end of an epoch, the pending results may never arrive, and the subscription returns to step 2.
 
 use super::{HistoryStore, Kind};
 use crate::base::boxed_map::BoxedMap;
@@ -11,6 +22,14 @@ use crate::broker::history::event::{StoreEvent, WatchEvent};
 use crate::broker::history::latest::{HistoryRef, Listed};
 use crate::peer_message::wildcards::WildcardMessage;
 use crate::users::namespaces::Namespaces;
+
+/// The result of [`HistoryStore::list_names`].
+pub(in crate::broker) enum Names {
+    /// The catalogue has them.
+    Known(Vec<Listed>),
+    /// Redis has been asked, and [`WatchEvent::Names`] will have the ticket.
+    Requested,
+}
 
 impl HistoryStore {
     /// Sets the namespaces at the start.
@@ -42,13 +61,12 @@ impl HistoryStore {
         self.redis.watches_mut().unwatch(bus, namespace);
     }
 
-    /// Whether every new message of a watched namespace is reported. Otherwise `WatchEvent::Watching` follows.
+    /// Whether every new message of a watched namespace is reported.
     pub(in crate::broker) fn is_watching(&self, namespace: &str) -> bool {
         self.disk.is_watching(namespace) && self.redis.watches().is_watching(namespace)
     }
 
-    /// Lists in order the first `count` names after `after` that start with a pattern's literal prefix. If they are not known at once,
-    /// `WatchEvent::Names` follows with this ticket, unless the namespace is interrupted.
+    /// Lists in order the first `count` names after `after` that start with a pattern's literal prefix.
     pub(in crate::broker) fn list_names(
         &self,
         bus: &mut Bus,
@@ -56,49 +74,48 @@ impl HistoryStore {
         pattern: &ChannelName,
         after: Option<&ChannelName>,
         count: usize,
-    ) -> Option<Vec<Listed>> {
+    ) -> Names {
         if self.redis.watches().has_names_of(pattern.namespace()) {
             self.redis.watches().list_names(bus, ticket, pattern, after, count);
-            return None;
+            return Names::Requested;
         }
         let listed = |(name, id): (&ChannelName, ChannelId)| {
             let has_value = pattern.matches(name) && bus.catalogue.is(id, |channel| channel.has_latest_value());
             Listed { name: name.clone(), history: has_value.then_some(HistoryRef::Id(id)) }
         };
-        Some(bus.catalogue.names(Some(pattern.literal_prefix()), after).take(count).map(listed).collect())
+        Names::Known(bus.catalogue.names(Some(pattern.literal_prefix()), after).take(count).map(listed).collect())
     }
 
-    /// Reads the latest message of some histories of one namespace. Returns how often `WatchEvent::Latest` follows with this ticket,
-    /// unless the epoch ends or the namespace is interrupted. It takes the path of the new messages, so it cannot overtake them.
+    /// Requests the latest message of some histories of one namespace. Returns the number of requests, each of which gets one
+    /// [`WatchEvent::Latest`] with this ticket. The responses take the path of the new messages, so they cannot overtake them.
     pub(in crate::broker) fn read_latest(&mut self, bus: &mut Bus, ticket: u64, histories: &[HistoryRef]) -> usize {
         let mut by_primary: BoxedMap<ShardAddr, Vec<ChannelId>> = BoxedMap::new();
-        let (mut names, mut responses) = (Vec::new(), 0);
+        let (mut on_disk, mut in_redis) = (Vec::new(), Vec::new());
         for history in histories {
-            let channel = match history {
-                HistoryRef::Id(channel) => *channel,
-                HistoryRef::Name(name) => {
-                    names.push(name.clone());
-                    continue;
-                }
-            };
-            match Kind::of(bus.catalogue, channel) {
-                Kind::Memory => {
-                    if let Some(primary) = bus.membership().owner_address(channel) {
-                        by_primary.entry(primary).or_default().push(channel);
+            match *history {
+                HistoryRef::Name(ref name) => in_redis.push(name.clone()),
+                HistoryRef::Id(channel) => match Kind::of(bus.catalogue, channel) {
+                    Kind::Memory => {
+                        if let Some(primary) = bus.membership().owner_address(channel) {
+                            by_primary.entry(primary).or_default().push(channel);
+                        }
                     }
-                }
-                Kind::Disk => {
-                    self.disk.read_latest(bus, ticket, channel);
-                    responses += 1;
-                }
-                // The id has been reused since the channel was listed.
-                Kind::Redis => {}
+                    Kind::Disk => on_disk.push(channel),
+                    // The id has been reused since the channel was listed.
+                    Kind::Redis => {}
+                },
             }
         }
-        responses += by_primary.len() + usize::from(self.redis.watches().read_latest(bus, ticket, names));
+
+        // The disk gets one request for each channel, Redis one for all, and each primary one for all its channels.
+        for channel in &on_disk {
+            self.disk.read_latest(bus, ticket, *channel);
+        }
+        let has_asked_redis = self.redis.watches().read_latest(bus, ticket, in_redis);
+        let requests = on_disk.len() + usize::from(has_asked_redis) + by_primary.len();
         for (primary, channels) in by_primary {
             bus.unicast(None, primary, WildcardMessage::Read(bus.epoch(), ticket, channels));
         }
-        responses
+        requests
     }
 }

@@ -134,7 +134,8 @@ impl Lane {
         let reports = self.reporter.as_mut().and_then(|reporter| reporter.step(bus, parts.presence, is_settled));
         let changes = self.collector.as_mut().and_then(|collector| collector.step(bus, &mut self.outbox));
         for _ in 0..bus.step_size() {
-            let Some((source, waiting)) = parts.store.backlog(bus, self.feed.key, self.outbox.has_room(bus)) else {
+            let Some((source, waiting)) = parts.store.take_backlog(bus, self.feed.key, self.outbox.has_room(bus))
+            else {
                 break;
             };
             self.outbox.push_waiting(bus, source, &waiting);

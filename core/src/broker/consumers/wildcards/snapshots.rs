@@ -14,7 +14,7 @@ use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Batch, Key, Tag, WildcardEvent};
 use crate::broker::history::latest::{HistoryRef, LatestValue, Listed, STEP_BYTES};
-use crate::broker::store::HistoryStore;
+use crate::broker::store::{HistoryStore, Names};
 use crate::client_memory::Charge;
 use crate::peer_message::LIST_MAX;
 
@@ -150,9 +150,9 @@ impl Snapshots {
             return self.read(bus, store, key, ticket);
         }
         self.steps.insert(ticket, Step::new(key, Vec::new(), 1));
-        if let Some(names) = store.list_names(bus, ticket, &snapshot.pattern, snapshot.walk.position(), page_size(bus))
-        {
-            self.on_names(bus, store, ticket, Some(names));
+        match store.list_names(bus, ticket, &snapshot.pattern, snapshot.walk.position(), page_size(bus)) {
+            Names::Known(names) => self.on_names(bus, store, ticket, Some(names)),
+            Names::Requested => {}
         }
     }
 
