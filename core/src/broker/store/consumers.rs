@@ -65,7 +65,7 @@ impl Consumers {
     }
 
     fn claim(&self, channel: ChannelId) -> Option<Claim> {
-        Some(Claim { channel, ticket: self.0.get(&channel)?.since.0 })
+        Some(Claim { channel, id: self.0.get(&channel)?.since })
     }
 
     /// The request with which a consumer is storing its offset.
@@ -168,6 +168,7 @@ impl HistoryStore {
     /// [`ConsumerEvent::Page`] follows, and then [`ConsumerEvent::Advanced`] for new messages. It does nothing while the consumer
     /// waits for another response.
     pub(in crate::broker) fn read_next(&mut self, bus: &mut Bus, channel: ChannelId, consumer: HookId, wanted: Wanted) {
+        debug_assert!(self.consumers.has(channel), "a consumer reads a channel that this shard has released");
         let consumed = self.consumers.0.get_mut(&channel).filter(|consumed| !consumed.pending.contains_key(&consumer));
         let ticket = bus.next_ticket();
         let Some(consumed) = consumed else { return };
@@ -187,13 +188,15 @@ impl HistoryStore {
         consumer: HookId,
         offset: Offset,
     ) {
-        let (Some(consumed), ticket) = (self.consumers.0.get_mut(&channel), bus.next_ticket()) else { return };
+        let (Some(consumed), ticket) = (self.consumers.0.get_mut(&channel), bus.next_ticket()) else {
+            return debug_assert!(false, "a consumer stores an offset in a channel that this shard has released");
+        };
         consumed.pending.insert(consumer, Pending::Offset(ticket));
         match Kind::of(bus.catalogue, channel) {
             Kind::Memory => self.memory.store_offset(bus, (channel, consumer), ticket, offset),
             Kind::Disk => self.disk.store_offset(bus, (channel, consumer), ticket, Some(offset)),
             Kind::Redis => {
-                self.redis.store_offset(bus, Claim { channel, ticket: consumed.since.0 }, consumer, ticket, offset)
+                self.redis.store_offset(bus, Claim { channel, id: consumed.since }, consumer, ticket, offset)
             }
         }
     }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ShardId;
 use crate::base::name::ChannelName;
+use crate::peer_message::Ticket;
 use crate::peer_message::engine::HistoryMessage;
 use crate::peer_message::positions::{Claim, Field, Fields, PositionMessage, PositionRequest};
 use crate::redis::scheduling::part::Part;
@@ -28,8 +29,8 @@ static READ: Script = Script::new("#!lua flags=no-writes\nreturn redis.call('HGE
 const STATUS_SUFFIX: &str = ":status";
 const ANCESTRY: &str = "ancestry";
 
-/// Each value with the ticket that confirms it.
-type Changes = BoxedMap<Field, (Bytes, Option<u64>)>;
+/// Each value with the receipt that its shard has asked for.
+type Changes = BoxedMap<Field, (Bytes, Option<Ticket>)>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::redis) enum Operation {
@@ -53,7 +54,7 @@ pub(in crate::redis) enum Job {
     /// A write, with its contents once it has been sent.
     Write(WriterId, Option<(Claim, Operation, Changes)>),
     /// Reads the positions for the request with this ticket. The shards limit how many they request.
-    Query(WriterId, u64),
+    Query(WriterId, Ticket),
 }
 
 #[derive(Debug, Default)]
@@ -97,7 +98,7 @@ fn send(cx: &mut Context, shard: ShardId, message: PositionMessage) {
 impl Positions {
     pub(in crate::redis) fn push(&mut self, cx: &Context, shard: ShardId, name: ChannelName, request: PositionRequest) {
         let (id, tag) = ((name.clone(), shard), cx.scripts.history_tag(&name));
-        let (claim, operation, fields, ticket) = match request {
+        let (claim, operation, fields, receipt) = match request {
             PositionRequest::Query(ticket) => return self.port.call(cx, tag, Job::Query(id, ticket)),
             // A relay that catches up with a changed webhook deletes its own copy first.
             PositionRequest::Remove(_, hook) if cx.definitions.hooks(&name).any(|known| known == hook) => return,
@@ -105,7 +106,7 @@ impl Positions {
                 return;
             }
             PositionRequest::Claim(claim) => (claim, Operation::Claim, Fields::new(), None),
-            PositionRequest::Set(claim, fields, ticket) => (claim, Operation::Set, fields, ticket),
+            PositionRequest::Set { claim, fields, receipt } => (claim, Operation::Set, fields, receipt),
             PositionRequest::Remove(claim, hook) => {
                 let fields = [Field::Position(hook), Field::Status(hook)].map(|field| (field, Bytes::new()));
                 (claim, Operation::Set, fields.into(), None)
@@ -118,8 +119,8 @@ impl Positions {
             Some(_) => {}
             None => self.port.call(cx, tag, Job::Write(id.clone(), None)),
         }
-        // Every field gets the ticket, so that one with an unchanged value is sent again together with the others.
-        writer.changes.extend(fields.into_iter().map(|(field, value)| (field, (value, ticket))));
+        // Every field gets the receipt, so that one with an unchanged value is sent again together with the others.
+        writer.changes.extend(fields.into_iter().map(|(field, value)| (field, (value, receipt))));
         self.writers.insert(id, writer);
     }
 
@@ -131,9 +132,9 @@ impl Positions {
             // Another relay has claimed the positions.
             (Operation::Set, _, Some(0)) => send(cx, shard, PositionMessage::Lost(*claim)),
             (Operation::Set, _, Some(_)) => {
-                for (field, (_, ticket)) in changes {
-                    if let (Field::Position(hook), Some(ticket)) = (*field, *ticket) {
-                        send(cx, shard, PositionMessage::Stored(claim.channel, hook, ticket));
+                for (field, (_, receipt)) in changes {
+                    if let (Field::Position(webhook), Some(receipt)) = (*field, *receipt) {
+                        send(cx, shard, PositionMessage::Stored { channel: claim.channel, webhook, receipt });
                     }
                 }
             }
@@ -173,7 +174,7 @@ impl Part for Positions {
             Operation::Set => "set",
             Operation::Clear => "clear",
         }]);
-        call.add([format!("{link_id}-{}-{}", shard.0, claim.ticket)]);
+        call.add([format!("{link_id}-{}-{}", shard.0, claim.id.0)]);
         for (field, (value, _)) in changes {
             call.add([encode_field(*field)]);
             call.add_bytes(value.to_vec());
@@ -185,7 +186,7 @@ impl Part for Positions {
     fn on_reply(&mut self, cx: &mut Context, job: Job, reply: Result<&Reply, Failure>) {
         let (id, sent) = match job {
             Job::Query((_, shard), ticket) => {
-                return send(cx, shard, PositionMessage::Fields(ticket, reply.ok().and_then(decode_fields)));
+                return send(cx, shard, PositionMessage::Queried(ticket, reply.ok().and_then(decode_fields)));
             }
             Job::Write(id, sent) => (id, sent),
         };

@@ -58,7 +58,7 @@ pub(super) struct Consumers {
     /// Whether a claim was lost since the last renewal of the lease.
     has_lost_claim: bool,
     /// Queries that wait for the positions, each with its sender's ticket.
-    queries: BoxedMap<u64, (ChannelId, ShardAddr, Ticket)>,
+    queries: BoxedMap<Ticket, (ChannelId, ShardAddr, Ticket)>,
 }
 
 fn send(bus: &mut Bus, channel: ChannelId, request: PositionRequest) {
@@ -149,8 +149,8 @@ impl Redis {
         }
     }
 
-    pub(in crate::broker::store) fn claim_offsets(bus: &mut Bus, channel: ChannelId, Ticket(ticket): Ticket) {
-        send(bus, channel, PositionRequest::Claim(Claim { channel, ticket }));
+    pub(in crate::broker::store) fn claim_offsets(bus: &mut Bus, channel: ChannelId, id: Ticket) {
+        send(bus, channel, PositionRequest::Claim(Claim { channel, id }));
     }
 
     pub(in crate::broker::store) fn read_next(
@@ -168,7 +168,7 @@ impl Redis {
         bus: &mut Bus,
         claim: Claim,
         consumer: HookId,
-        Ticket(ticket): Ticket,
+        receipt: Ticket,
         offset: Offset,
     ) {
         let hook = bus.catalogue.hooks().get(claim.channel, consumer);
@@ -178,14 +178,15 @@ impl Redis {
         if let Some(ancestry) = self.ancestry.encode(claim.channel) {
             fields.insert(Field::Ancestry, ancestry);
         }
-        send(bus, claim.channel, PositionRequest::Set(claim, fields, Some(ticket)));
+        send(bus, claim.channel, PositionRequest::Set { claim, fields, receipt: Some(receipt) });
     }
 
     pub(in crate::broker::store) fn store_status(bus: &mut Bus, claim: Claim, consumer: HookId, status: Status) {
         let Some(&Hook { version, .. }) = bus.catalogue.hooks().get(claim.channel, consumer) else { return };
         let next_try = status.next_try.map(|at| bus.millis() + at.since(bus.now).as_millis() as u64);
         let stored = encode(&StoredStatus { version, status: status.last.status, error: status.last.error, next_try });
-        send(bus, claim.channel, PositionRequest::Set(claim, Fields::from([(Field::Status(consumer), stored)]), None));
+        let fields = Fields::from([(Field::Status(consumer), stored)]);
+        send(bus, claim.channel, PositionRequest::Set { claim, fields, receipt: None });
     }
 
     pub(in crate::broker::store) fn remove_offset(bus: &mut Bus, claim: Claim, consumer: HookId) {
@@ -204,7 +205,7 @@ impl Redis {
         of: Ticket,
     ) {
         if self.consumers.queries.len() < QUERIES_MAX && bus.catalogue.name_of(channel).is_some() {
-            let ticket = bus.next_ticket().0;
+            let ticket = bus.next_ticket();
             self.consumers.queries.insert(ticket, (channel, to, of));
             send(bus, channel, PositionRequest::Query(ticket));
         }
@@ -225,22 +226,24 @@ impl Redis {
 
     pub(super) fn on_positions(&mut self, bus: &mut Bus, message: PositionMessage) {
         let (channel, event) = match message {
-            PositionMessage::Claimed(Claim { channel, ticket }, fields) => {
+            PositionMessage::Claimed(Claim { channel, id }, fields) => {
                 self.restore_ancestry(bus, channel, &fields);
-                (channel, ConsumerEvent::Offsets(Ticket(ticket), decode_offsets(bus, channel, fields)))
+                (channel, ConsumerEvent::Offsets(id, decode_offsets(bus, channel, fields)))
             }
-            PositionMessage::Stored(channel, consumer, ticket) => {
-                (channel, ConsumerEvent::OffsetStored(consumer, Ticket(ticket)))
+            PositionMessage::Stored { channel, webhook, receipt } => {
+                (channel, ConsumerEvent::OffsetStored(webhook, receipt))
             }
-            PositionMessage::Lost(Claim { channel, ticket }) => {
+            PositionMessage::Lost(Claim { channel, id }) => {
                 // If this node is still the owner, it claims the positions again when its lease is next renewed.
                 self.consumers.has_lost_claim = true;
-                (channel, ConsumerEvent::Revoked(Ticket(ticket)))
+                (channel, ConsumerEvent::Revoked(id))
             }
-            PositionMessage::Fields(ticket, fields) => {
-                if let (Some((channel, to, of)), Some(fields)) = (self.consumers.queries.remove(&ticket), fields) {
+            PositionMessage::Queried(ticket, fields) => {
+                let query = self.consumers.queries.remove(&ticket);
+                debug_assert!(query.is_some(), "the link has responded twice to the query {ticket:?}");
+                if let (Some((channel, to, of)), Some(fields)) = (query, fields) {
                     let purpose = Purpose::Extent(to, of, decode_progress(bus, channel, &fields));
-                    self.read_for(bus, channel, Ticket(ticket), position_of(Since::Now), purpose);
+                    self.read_for(bus, channel, ticket, position_of(Since::Now), purpose);
                 }
                 return;
             }
