@@ -132,7 +132,9 @@ impl HistoryStore {
     pub(in crate::broker) fn on_history_moved(&mut self, bus: &mut Bus, channel: ChannelId) {
         // The primary can no longer tell whether it has stored these.
         for (number, _) in bus.router.outgoing.unconfirmed(channel) {
-            if let Some(batch) = bus.router.outgoing.take_back(channel, number) {
+            let batch = bus.router.outgoing.take_back(channel, number);
+            debug_assert!(batch.is_some(), "the unconfirmed batch {number} is missing");
+            if let Some(batch) = batch {
                 finish_append(bus, batch, Err(StorageError::Unconfirmed));
             }
         }

@@ -77,8 +77,10 @@ impl Memory {
 
     /// Gives the replica a copy of the primary's log. Any surviving log will do, because each contains all committed messages.
     fn replicate(&mut self, bus: &mut Bus, channel: ChannelId) {
-        let Some(end) = self.log(channel).map(HistoryLog::end) else { return };
-        let Some(primary) = self.histories.primaries.get_mut(&channel) else { return };
+        let end = self.log(channel).map(HistoryLog::end);
+        let (Some(end), Some(primary)) = (end, self.histories.primaries.get_mut(&channel)) else {
+            return debug_assert!(false, "only a primary that has the log replicates it");
+        };
         if primary.replica_has(end) {
             return self.drop_other_logs(bus, channel);
         }
@@ -91,7 +93,9 @@ impl Memory {
 
     /// Tells all other shards to drop their copies, because an old log could later be mistaken for the newest.
     pub(super) fn drop_other_logs(&mut self, bus: &mut Bus, channel: ChannelId) {
-        let Some(primary) = self.histories.primaries.get_mut(&channel) else { return };
+        let Some(primary) = self.histories.primaries.get_mut(&channel) else {
+            return debug_assert!(false, "only a primary drops the other logs");
+        };
         let others = primary.others(bus.addr());
         for to in &others {
             bus.send(LinkMessage::Drop { to: *to, primary: bus.addr(), channel, epoch: bus.epoch() });
@@ -131,6 +135,7 @@ impl Memory {
     fn serve(&mut self, bus: &mut Bus, channel: ChannelId) {
         let last = self.log(channel).map(|log| log.last);
         let primary = self.histories.primaries.get_mut(&channel).filter(|primary| !primary.is_open());
+        debug_assert!(primary.is_some(), "a primary opens once, at the end of its handover");
         let (Some(last), Some(primary)) = (last, primary) else { return };
         primary.stage = Stage::Open;
         primary.committed = last;

@@ -61,8 +61,10 @@ impl PageRequests {
     fn pop(&mut self, is_full: impl Fn(PeerId) -> bool) -> Option<(ChannelId, u64, Box<PageRequest>)> {
         let turn = self.turns.iter().position(|(hop, _)| !hop.is_some_and(&is_full))?;
         let (hop, mut lanes) = self.turns.remove(turn)?;
+        debug_assert!(!lanes.is_empty(), "a hop has a turn without a lane");
         let lane = lanes.pop_front()?;
         let oldest = self.oldest(lane).and_then(|key| self.waiting.remove(&key));
+        debug_assert!(oldest.is_some(), "a lane has a turn without a request");
         lanes.extend(self.has(lane).then_some(lane));
         if !lanes.is_empty() {
             self.turns.push_back((hop, lanes));

@@ -139,7 +139,9 @@ impl Memory {
         let Some((last, first)) = self.histories.change(channel, append).flatten() else { return };
 
         // The batch is delivered and confirmed only when the replica has it, so that a failover cannot lose it afterwards.
-        let Some(primary) = self.histories.primaries.get_mut(&channel) else { return };
+        let Some(primary) = self.histories.primaries.get_mut(&channel) else {
+            return debug_assert!(false, "a history has lost its primary during an append");
+        };
         primary.open.push_back(numbered(last));
         match primary.replica {
             None => primary.copied = last,
@@ -174,6 +176,7 @@ impl Memory {
         });
         self.evict(bus);
         self.arm_expiry(bus, channel, Time::ZERO);
+        debug_assert!(end.is_some(), "a replica has lost its log during an append");
         if let Some(end) = end {
             bus.send(LinkMessage::Replicated { to: *reply_to, channel, epoch, end });
         }

@@ -109,7 +109,9 @@ impl EntryUpdates {
     }
 
     fn compare(&mut self, bus: &mut Bus, control: &mut ControlRequests, namespaces: &Namespaces, id: ChannelId) {
-        let Some(old) = bus.catalogue.channel(id) else { return };
+        let Some(old) = bus.catalogue.channel(id) else {
+            return debug_assert!(false, "the catalogue lists a shared channel that it does not have");
+        };
         if let Some(new) = updated(namespaces, old) {
             self.proposals += 1;
             control.propose(bus, Proposer::EntryUpdate, Command::update(id, old, new), None);

@@ -250,7 +250,9 @@ impl Redis {
         }
         let event = match message {
             HistoryMessage::Written { number, result, .. } => {
-                let Some(batch) = self.appends.remove(&number) else { return };
+                let Some(batch) = self.appends.remove(&number) else {
+                    return debug_assert!(false, "the link has responded twice to the append {number}");
+                };
                 if result == Err(StorageError::EngineShareUsed) {
                     bus.limit_reached(Limit::EngineMemoryPerUser);
                 }
