@@ -78,7 +78,7 @@ fn operations() -> Vec<(String, String, Value)> {
     operations
 }
 
-const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
+pub(super) const API_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const SECRET: &str = "a secret of at least thirty-two bytes";
 const CHANNELS: [(&str, &str); 5] = [
     ("room:plain", r#"{"pattern":"pub-sub","clientLimit":0}"#),
@@ -111,7 +111,7 @@ pub(super) fn start_node() -> Node {
     node
 }
 
-fn bearer(token: &str) -> String {
+pub(super) fn bearer(token: &str) -> String {
     format!("Authorization: Bearer {token}\r\n")
 }
 

@@ -6,7 +6,7 @@
 use serde_json::Value;
 use wrs_core::unstable::options::{BATCH_BODY, BATCH_ENTRY, Kind, Place, Table, options_of};
 
-use crate::openapi::{document, send, start_node};
+use crate::openapi::{API_TOKEN, bearer, document, send, start_node};
 
 /// The options that the reference leaves out, with the end of their path.
 const UNLISTED: [(&str, &str); 7] = [
@@ -134,9 +134,8 @@ fn no_field_of_a_response_is_a_mistake_when_it_is_sent_back() {
         ("Token", "POST /channels/room:plain/tokens"),
         ("Hook", "PUT /channels/room:plain/hooks/0123456789abcdef"),
     ] {
-        // Names are judged before the credentials.
         let mut is_mistake = |field: &str| {
-            let response = send(&mut node, request, "", &format!("{{\"{field}\":false}}")).unwrap();
+            let response = send(&mut node, request, &bearer(API_TOKEN), &format!("{{\"{field}\":false}}")).unwrap();
             String::from_utf8_lossy(&response.body).contains("is not supported here")
         };
         assert!(is_mistake("auht"), "{request}");
