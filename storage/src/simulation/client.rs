@@ -8,7 +8,6 @@ use crate::protocol::*;
 
 const ADDRESS: ShardAddr = ShardAddr { session: u64::MAX, shard: 1 };
 
-#[expect(clippy::large_enum_variant, reason = "a reply is handled at once")]
 pub(super) enum Reply {
     Written(Operation, Result<Written, Refusal>),
     Other(Response),

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Rng;
 use crate::protocol::{Input, Leadership, Response};
 
-#[expect(clippy::large_enum_variant, reason = "most are writes, and a box would cost each an allocation")]
 pub(super) enum Payload {
     Partition(Input),
     Response(Leadership, Response),

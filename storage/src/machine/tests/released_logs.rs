@@ -46,8 +46,16 @@ fn check(folder: &str) -> BTreeSet<u8> {
     layouts
 }
 
-/// Decoding therefore loses nothing, and a node of an earlier release gets an operation in the bytes that it would write itself.
+/// A node of 0.11 therefore gets an operation in the bytes that it would write itself.
 #[test]
-fn every_released_entry_is_encoded_as_its_release_wrote_it() {
-    println!("{:?} {:?}", check("b855f32"), check(""));
+fn the_entries_of_the_previous_release_are_encoded_as_it_wrote_them() {
+    assert_eq!(Vec::from_iter(check("b855f32")), [0, 1, 7, 10, 13, 16, 21, 23, 26, 27, 34, 35, 36, 37, 38, 39]);
+}
+
+/// Decoding therefore loses nothing that a release has stored.
+#[test]
+#[ignore = "long: scripts/test-long"]
+fn the_entries_of_every_release_are_encoded_as_it_wrote_them() {
+    let (layouts, appends, nacks) = (check(""), [0, 12, 13, 19, 23, 24, 25, 30, 33, 34, 39], [2, 14, 26, 31, 36]);
+    assert!(appends.iter().chain(&nacks).all(|layout| layouts.contains(layout)), "{layouts:?}");
 }

@@ -106,6 +106,14 @@ fn the_settings_of_a_queue_get_the_oldest_layout_that_holds_them() {
     }
 }
 
+/// The logs in `tests/released` have the other operations of 0.11.
+#[test]
+fn the_rare_operations_keep_their_layouts() {
+    check(Operation::Release(Vec::new()), 4, 1);
+    check(Operation::CloseIfEmpty, 9, 1);
+    check(Operation::Resume, 28, 4);
+}
+
 #[test]
 fn every_layout_round_trips() {
     crate::protocol::round_trips::check::<Operation>();
