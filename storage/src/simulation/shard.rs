@@ -477,7 +477,7 @@ impl Shard {
                     clients.retries_at = clients.retries_at.max(now + end.offset % 7 * 10);
                 }
             }
-            (Operation::Append(_), Some(publish), Err(Refusal::KeyUsed)) => {
+            (Operation::Append(Append { options: Some(_), .. }), Some(publish), Err(Refusal::KeyUsed)) => {
                 for id in &publish.ids {
                     self.publish(now, Publish { ids: vec![*id], ..publish.clone() });
                 }

@@ -77,7 +77,9 @@ impl Run {
             let is_full = operation.append().is_some() && room < CHARGE_MAX;
             assert!(is_full || after.bytes + 4 * CHARGE_MAX >= before.bytes, "one write evicts far more than it needs");
         }
-        if let (Operation::Append(append), true) = (&operation, before.bytes <= room && outcome.is_ok()) {
+        if let (Operation::Append(append @ Append { options: None, .. }), true) =
+            (&operation, before.bytes <= room && outcome.is_ok())
+        {
             assert!(after.bytes + u64::from(append.messages[0].size) <= room, "records keep the room of a task");
         }
         if operation.append().is_some() && room == 0 {
