@@ -24,7 +24,6 @@ pub(crate) enum Entry<C = Vec<Command>> {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[expect(clippy::large_enum_variant, reason = "most are writes, and a box would cost each an allocation")]
 pub(crate) enum Command {
     Write {
         from: ShardAddr,

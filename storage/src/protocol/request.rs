@@ -13,7 +13,6 @@ use super::{
 };
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[expect(clippy::large_enum_variant, reason = "most are writes, and a box would cost each an allocation")]
 pub enum Request {
     /// `Response::Written` follows after the commit.
     Write(Write),
