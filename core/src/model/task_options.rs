@@ -19,6 +19,8 @@ pub(crate) struct TaskOptions {
 }
 
 impl TaskOptions {
+    pub(crate) const NONE: Self = TaskOptions { wait: Wait::NONE, group: None, replaces: false, trace: None };
+
     /// Returns `None` if no option is set, so that a plain message needs no allocation.
     #[inline]
     pub(crate) fn into_shared(self) -> Option<Arc<Self>> {

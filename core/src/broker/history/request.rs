@@ -1,13 +1,15 @@
 //! The requests that a shard queues for the disk and Redis stores of histories. Requests for in-memory histories go to their primary
 //! instead.
 
-use wrs_storage::protocol::{GroupRun, Wait};
+use std::sync::Arc;
+
+use smallvec::SmallVec;
 
 use super::NumberedBatch;
 use crate::auth::account::Account;
 use crate::base::cursor::Since;
 use crate::base::id::ChannelId;
-use crate::codec::trace::TraceContext;
+use crate::model::task_options::TaskOptions;
 use crate::peer_message::{Ticket, Wanted};
 
 /// Who has published a batch. The default stands for a client whose messages have no options, and only its own user.
@@ -19,17 +21,20 @@ pub(crate) struct Author {
     pub(in crate::broker) is_restricted: bool,
 }
 
-/// The options of a batch in a work queue.
+/// What a work queue needs to know about a batch.
 #[derive(Debug, Default)]
-pub(in crate::broker) struct TaskOptions {
+pub(in crate::broker) struct BatchTasks {
     pub(in crate::broker) author: Author,
-    pub(in crate::broker) wait: Wait,
-    pub(in crate::broker) groups: Vec<GroupRun>,
-    pub(in crate::broker) replaces: bool,
-    /// `wait` and `replaces` of each task after the first. It is empty unless separate publishes were joined.
-    pub(in crate::broker) later: Vec<(Wait, bool)>,
-    /// The trace contexts: none, one for all tasks, or one for each task.
-    pub(in crate::broker) traces: Vec<Option<TraceContext>>,
+    /// Empty if no task has options. Otherwise it has one entry for all tasks, or one for each.
+    pub(in crate::broker) options: SmallVec<Option<Arc<TaskOptions>>, 1>,
+}
+
+impl BatchTasks {
+    /// Iterates over the options of each task, without end. It is empty if no task has any.
+    #[inline]
+    pub(in crate::broker) fn each(&self) -> impl Iterator<Item = &TaskOptions> + Clone {
+        self.options.iter().map(|task| task.as_deref().unwrap_or(const { &TaskOptions::NONE })).cycle()
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +50,7 @@ pub(in crate::broker) struct Read {
 /// The requests of a shard run in order, while an epoch is open and the node has a lease.
 #[derive(Debug)]
 pub(in crate::broker) enum StoreRequest {
-    Append(NumberedBatch, TaskOptions),
+    Append(NumberedBatch, BatchTasks),
     /// The account is the user or address whose share of the Redis link the read uses.
     Read(Read, Option<Account>),
     /// Stops a channel's live messages, unless a read after this ticket has asked for them.

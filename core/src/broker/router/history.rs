@@ -4,20 +4,20 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use wrs_storage::protocol::{GroupRun, StrictKeys};
+use smallvec::SmallVec;
+use wrs_storage::protocol::StrictKeys;
 
 use super::{Router, Sender};
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::broker::history::Batch;
-use crate::broker::history::request::{Author, StoreRequest, TaskOptions};
+use crate::broker::history::request::{Author, BatchTasks, StoreRequest};
 use crate::broker::router::table::SlotIndex;
 use crate::codec::batch_keys::BatchKeys;
 use crate::codec::encoding::{Encoding, HistoryPosition};
-use crate::codec::trace::TraceContext;
 use crate::codec::{frame, meta};
 use crate::effect::{Actions, Effect};
-use crate::model::task_options;
+use crate::model::task_options::TaskOptions;
 use crate::peer_message::{LinkMessage, NodeCommand, Put};
 use crate::telemetry::metrics::Counter;
 
@@ -35,7 +35,7 @@ pub(crate) struct BatchOptions<'a> {
     /// The broker sets it from the publisher's grant.
     pub(crate) author: Author,
     /// The options of the tasks in a work queue: none, one entry for all of them, or one for each.
-    pub(crate) tasks: &'a [Option<Arc<task_options::TaskOptions>>],
+    pub(crate) tasks: &'a [Option<Arc<TaskOptions>>],
     /// Whether the receipt may be written before the deliveries. The caller must publish nothing else until it has the receipt.
     pub(crate) is_receipt_first: bool,
     /// Whether the metrics have counted the messages already, in a batch that the store has refused.
@@ -67,32 +67,17 @@ impl BatchOptions<'_> {
     }
 
     #[inline]
-    fn for_tasks(&self, batch: &Batch) -> TaskOptions {
-        let mut options = TaskOptions { author: self.author, ..TaskOptions::default() };
-        if self.tasks.iter().all(Option::is_none) {
-            return options;
-        }
-        let plain = task_options::TaskOptions::default();
-        let tasks = self.tasks.iter().map(|task| task.as_deref().unwrap_or(&plain));
-        if tasks.clone().any(|task| task.group.is_some()) {
-            for task in tasks.clone().cycle().take(frame::count(BatchKeys::split(&batch.frames).1)) {
-                GroupRun::push(&mut options.groups, task.group.as_deref());
-            }
-        }
-        if tasks.clone().any(|task| task.trace.is_some()) {
-            options.traces = tasks.clone().map(|task| task.trace.clone()).collect();
-        }
-        let mut terms = tasks.map(|task| (task.wait, task.replaces));
-        (options.wait, options.replaces) = terms.next().unwrap_or_default();
-        TaskOptions { later: terms.collect(), ..options }
+    fn for_tasks(&self) -> BatchTasks {
+        let has_options = self.tasks.iter().any(Option::is_some);
+        BatchTasks { author: self.author, options: if has_options { self.tasks.into() } else { SmallVec::new() } }
     }
 }
 
-/// A work queue copies each task that has a trace context, to store both together. A single context applies to all.
+/// A work queue copies each task that has a trace context, to store both together.
 #[cold]
-fn traced_bytes(batch: &Batch, traces: &[Option<TraceContext>]) -> usize {
-    let tasks = frame::ranges(BatchKeys::split(&batch.frames).1).zip(traces.iter().cycle());
-    tasks.filter_map(|(task, trace)| Some(task.len() + trace.as_ref()?.size() as usize)).sum()
+fn traced_bytes(batch: &Batch, tasks: &BatchTasks) -> usize {
+    let tasks = frame::ranges(BatchKeys::split(&batch.frames).1).zip(tasks.each());
+    tasks.filter_map(|(frame, task)| Some(frame.len() + task.trace.as_ref()?.size() as usize)).sum()
 }
 
 impl Router {
@@ -104,8 +89,7 @@ impl Router {
         if self.table.at(slot).is_none_or(|entry| entry.has_primary) {
             self.append_at_primary(channel, batch, Some(conn), out);
         } else {
-            let options = options.for_tasks(&batch);
-            self.append_here(channel, batch, options);
+            self.append_here(channel, batch, options.for_tasks());
         }
         self.pause_for_backlog(conn, channel, out);
     }
@@ -136,10 +120,11 @@ impl Router {
     }
 
     /// Hands a batch to this shard's store, which retains and repeats it. Returns its number.
-    pub(in crate::broker) fn append_here(&mut self, channel: ChannelId, batch: Batch, options: TaskOptions) -> u64 {
-        let copied_bytes = if options.traces.is_empty() { 0 } else { traced_bytes(&batch, &options.traces) };
+    pub(in crate::broker) fn append_here(&mut self, channel: ChannelId, batch: Batch, tasks: BatchTasks) -> u64 {
+        let has_traces = tasks.options.iter().flatten().any(|task| task.trace.is_some());
+        let copied_bytes = if has_traces { traced_bytes(&batch, &tasks) } else { 0 };
         let batch = self.outgoing.reserve(channel, batch, copied_bytes);
-        self.request_store(StoreRequest::Append(batch, options));
+        self.request_store(StoreRequest::Append(batch, tasks));
         self.outgoing.last_number()
     }
 

@@ -13,7 +13,7 @@ use super::{HistoryStore, convert, finish_append};
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::history::event::{ConsumerEvent, StoreEvent};
-use crate::broker::history::request::TaskOptions;
+use crate::broker::history::request::BatchTasks;
 use crate::broker::history::{HistoryLog, NumberedBatch};
 use crate::codec::end::has_end;
 use crate::codec::frame;
@@ -165,7 +165,7 @@ impl HistoryStore {
         let is_ready = |id: &ChannelId| catalogue.storage_keys().contains_key(id) && catalogue.is_confirmed(*id);
         for (_, batches) in Vec::from_iter(self.held.extract_if(.., |id, _| is_ready(id))) {
             for (_, batch) in batches {
-                self.disk.append(bus, batch, TaskOptions::default());
+                self.disk.append(bus, batch, BatchTasks::default());
             }
         }
     }

@@ -13,7 +13,7 @@ use crate::broker::bus::Bus;
 use crate::broker::history::Batch;
 use crate::broker::history::NumberedBatch;
 use crate::broker::history::event::StoreEvent;
-use crate::broker::history::request::{Read, StoreRequest, TaskOptions};
+use crate::broker::history::request::{BatchTasks, Read, StoreRequest};
 use crate::broker::router::table::ChannelEntry;
 use crate::model::catalogue::Catalogue;
 use crate::model::channel::Channel;
@@ -27,7 +27,7 @@ pub(in crate::broker) fn append(bus: &mut Bus, channel: ChannelId, batch: Batch)
         Kind::Memory if !bus.catalogue.is_converting(channel) => {
             bus.router.append_at_primary(channel, batch, None, bus.out)
         }
-        Kind::Memory | Kind::Disk | Kind::Redis => bus.router.append_here(channel, batch, TaskOptions::default()),
+        Kind::Memory | Kind::Disk | Kind::Redis => bus.router.append_here(channel, batch, BatchTasks::default()),
     }
 }
 
@@ -160,7 +160,7 @@ impl HistoryStore {
             && let Some(request) = bus.router.next_store_request()
         {
             match request {
-                StoreRequest::Append(batch, options) => self.append(bus, batch, options),
+                StoreRequest::Append(batch, tasks) => self.append(bus, batch, tasks),
                 StoreRequest::Read(read, account) => match Kind::of(bus.catalogue, read.channel) {
                     // The channel is deleted, which ends its readers.
                     Kind::Memory => {}
@@ -177,7 +177,7 @@ impl HistoryStore {
         }
     }
 
-    fn append(&mut self, bus: &mut Bus, batch: NumberedBatch, options: TaskOptions) {
+    fn append(&mut self, bus: &mut Bus, batch: NumberedBatch, tasks: BatchTasks) {
         if let Some(refusal) = refusal_by_feed(bus, batch.channel, batch.batch.from) {
             return finish_append(bus, batch, Ok(refusal));
         }
@@ -187,7 +187,7 @@ impl HistoryStore {
             Kind::Memory if bus.catalogue.is_converting(batch.channel) => self.hold(batch),
             Kind::Memory => _ = bus.router.outgoing.release(&batch),
             Kind::Disk if self.held.contains_key(&batch.channel) => self.hold(batch),
-            Kind::Disk => self.disk.append(bus, batch, options),
+            Kind::Disk => self.disk.append(bus, batch, tasks),
             Kind::Redis => self.redis.append(bus, batch),
         }
     }

@@ -12,10 +12,10 @@ use crate::auth::account::digest;
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::history::Batch;
+use crate::broker::history::request::BatchTasks;
 use crate::codec::end::has_end;
 use crate::codec::frame;
 use crate::codec::source::Source;
-use crate::codec::trace::TraceContext;
 use crate::model::catalogue::Catalogue;
 use crate::model::channel::{Channel, QueueFeatures, QueueSettings};
 
@@ -168,11 +168,11 @@ pub(super) fn append(batch: &Batch, frames: &[u8], settings: Settings, time: u64
     }
 }
 
-/// Stores each task's trace context with it. A single one applies to all.
-#[cold]
-pub(super) fn attach_traces(append: &mut Append, traces: &[Option<TraceContext>]) {
-    for (task, trace) in append.messages.iter_mut().zip(traces.iter().cycle()) {
-        if let Some(trace) = trace {
+/// Stores each task's trace context with it.
+#[inline]
+pub(super) fn attach_traces(append: &mut Append, tasks: &BatchTasks) {
+    for (options, task) in tasks.each().zip(&mut append.messages) {
+        if let Some(trace) = &options.trace {
             *task =
                 Message { size: task.size.saturating_add(trace.size()), frame: Blob(trace.attach_to(&task.frame.0)) };
         }

@@ -10,7 +10,7 @@ use super::{CHECK_INTERVAL, Disk, Query, Write, coordinator, key_of, messages, o
 use crate::base::id::ChannelId;
 use crate::broker::bus::Bus;
 use crate::broker::bus::interface::Tag;
-use crate::broker::history::request::{Read, TaskOptions};
+use crate::broker::history::request::{BatchTasks, Read};
 use crate::broker::history::{Batch, NumberedBatch};
 use crate::broker::store::convert;
 use crate::codec::batch_keys::BatchKeys;
@@ -59,28 +59,25 @@ impl Disk {
         }
     }
 
-    pub(in crate::broker::store) fn append(&mut self, bus: &mut Bus, pending: NumberedBatch, mut options: TaskOptions) {
+    pub(in crate::broker::store) fn append(&mut self, bus: &mut Bus, pending: NumberedBatch, tasks: BatchTasks) {
         let NumberedBatch { channel, ref batch, .. } = pending;
         let Some((key, settings)) = operations::channel(bus, channel) else {
             return self.finish_write(bus, Write::Append(pending), Err(StorageError::Refused(Refusal::Deleted)));
         };
         let (keys, frames) = BatchKeys::split(&batch.frames);
-        let delay_ms = match options.wait {
+        let delay_ms = match tasks.each().next().map_or(Wait::NONE, |first| first.wait) {
             Wait::For(delay_ms) => delay_ms,
             // It only tells the leader whether to expect a ready task.
             Wait::Until(time) => time.saturating_sub(bus.millis()),
         };
         let mut append = operations::append(batch, frames, settings, bus.millis(), delay_ms);
         append.quota = operations::append_quota(bus, channel, frames);
-        let has_waits = options.wait != Wait::NONE || options.later.iter().any(|(wait, _)| *wait != Wait::NONE);
+        let has_waits = tasks.options.iter().flatten().any(|task| task.wait != Wait::NONE);
         let with_keys = |options| AppendOptions { keys: keys.digests().collect(), strict: keys.strict(), ..options };
         if settings.is_queue() {
-            let traces = std::mem::take(&mut options.traces);
-            let options = task_options::convert(bus, channel, &append, frames, options);
+            let options = task_options::convert(bus, channel, &append, frames, &tasks);
             append.set_options(with_keys(options));
-            if !traces.is_empty() {
-                operations::attach_traces(&mut append, &traces);
-            }
+            operations::attach_traces(&mut append, &tasks);
         } else if let Some(feeds) = operations::feeds(bus.catalogue, channel) {
             let records = records::prepare(bus, &append, &feeds);
             append.set_options(with_keys(AppendOptions { feeds: Some(feeds), records, ..AppendOptions::NONE }));

@@ -11,8 +11,9 @@ use super::operations::{self, identity};
 use crate::base::id::ChannelId;
 use crate::base::name::escape;
 use crate::broker::bus::Bus;
-use crate::broker::history::request::TaskOptions;
+use crate::broker::history::request::BatchTasks;
 use crate::codec::frame;
+use crate::model::task_options::TaskOptions;
 
 /// Returns the group that the tasks count towards if a user has added them without one, in a queue with `groupSize`.
 fn owner(bus: &Bus, queue: ChannelId, frames: &[u8]) -> Option<String> {
@@ -40,26 +41,33 @@ pub(super) fn convert(
     queue: ChannelId,
     append: &Append,
     frames: &[u8],
-    given: TaskOptions,
+    given: &BatchTasks,
 ) -> AppendOptions {
+    let count = append.messages.len();
+    debug_assert!(given.options.len() <= 1 || given.options.len() == count, "{given:?} is not for {count} tasks");
+    let mut tasks = given.each().take(count);
+    let mut groups = Vec::new();
+    if tasks.clone().any(|task| task.group.is_some()) {
+        tasks.clone().for_each(|task| GroupRun::push(&mut groups, task.group.as_deref()));
+    }
+
     let mut options = AppendOptions::NONE;
     if !given.author.is_backend {
         options.owner = owner(bus, queue, frames);
     }
     if given.author.is_restricted {
-        options.forbidden_schedules = resembled_schedules(bus, queue, frames, &given.groups);
+        options.forbidden_schedules = resembled_schedules(bus, queue, frames, &groups);
     }
-    options.groups = operations::groups(bus, queue, frames, given.groups);
+    options.groups = operations::groups(bus, queue, frames, groups);
 
-    let first = (given.wait, given.replaces);
-    let is_plain = matches!(first, (Wait::For(_), false)) && given.later.iter().all(|task| *task == first);
-    if !is_plain || options.owner.is_some() || options.forbidden_schedules.is_some() {
-        let placements = std::iter::once(&first).chain(&given.later).chain(std::iter::repeat(&first));
-        let terms = |(&(wait, replaces), task): (&(Wait, bool), &Message)| Terms {
-            wait,
-            identity: replaces.then(|| identity(&task.frame.0)),
+    let is_plain = |task: &TaskOptions| task.wait == Wait::For(append.delay_ms) && !task.replaces;
+    if !tasks.all(is_plain) || options.owner.is_some() || options.forbidden_schedules.is_some() {
+        let terms = |(task, message): (&TaskOptions, &Message)| Terms {
+            wait: task.wait,
+            identity: task.replaces.then(|| identity(&message.frame.0)),
         };
-        options.terms = TaskTerms::new(placements.zip(&append.messages).map(terms).collect(), &options.groups);
+        let tasks = given.each().chain(std::iter::repeat(const { &TaskOptions::NONE }));
+        options.terms = TaskTerms::new(tasks.zip(&append.messages).map(terms).collect(), &options.groups);
     }
     options
 }
