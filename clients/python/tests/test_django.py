@@ -7,11 +7,12 @@ import sys
 from support import PACKAGE, PATIENCE
 
 
-def test_the_cases_in_a_django_site(binary):
+def test_the_cases_in_a_django_site(binary, tmp_path):
     site = PACKAGE / "tests/django_site"
     variables = {
         "WRS_BIN": binary,
         "DJANGO_SETTINGS_MODULE": "site_settings",
+        "SQLITE_FOLDER": str(tmp_path),
         "PYTHONPATH": os.pathsep.join(map(str, [PACKAGE, site])),
     }
     command = [sys.executable, "-m", "pytest", "-p", "site_fixtures", *sorted(site.glob("*_cases.py"))]

@@ -65,11 +65,11 @@ def test_check_accepts_a_scheduled_task_whose_annotation_only_a_type_checker_imp
         assert checks.run_checks() == []
 
 
-def test_check_warns_of_a_missing_app_and_of_two_task_apis(monkeypatch):
+def test_check_reports_a_missing_app_and_two_task_apis(monkeypatch):
     assert checks.run_checks() == []
     monkeypatch.setitem(sys.modules, "django_tasks", sys.modules.get("django_tasks"))
     with override_settings(INSTALLED_APPS=[]):
-        assert [message.id for message in checks.run_checks()] == ["wrs.W001", "wrs.W002"]
+        assert [message.id for message in checks.run_checks()] == ["wrs.E005", "wrs.W002"]
 
 
 @pytest.mark.parametrize(

@@ -67,6 +67,15 @@ def test_an_earlier_key_is_accepted_only_as_a_fallback(server):
             assert (run_tasks(), echo.get_result(result.id).status) == (1, "SUCCESSFUL")
 
 
+def test_a_field_of_a_later_version_is_ignored(server):
+    signer = signing.Signer(salt="wrs_client.django")
+    _, cursor, nonce = echo.enqueue(7).id.split(":")
+    text = signer.unsign(server.relay.task("jobs:default", cursor).data)
+    later = server.relay.publish("jobs:default", signer.sign(text.replace("{", '{"colour":"red",', 1))).cursor
+    run_tasks()
+    assert echo.get_result(f"default:{later}:{nonce}").return_value == [[7], {}]
+
+
 def test_a_stored_task_runs_on_every_version(server):
     stored = (
         '{"path":"site_tasks.echo","args":[7],"kwargs":{},"queue":"default","enqueued_at":1798768800000,"run_after":null,"nonce":"n"}'

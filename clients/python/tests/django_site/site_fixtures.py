@@ -2,11 +2,14 @@
 
 import django
 import pytest
+from django.apps import apps
+from django.core.management import call_command
 from django.tasks import signals
 from wrs_client.django.testing import task_server
 
 django.setup()
 
+WRITABLE = ("default", "other")
 CONFIG = """
 [namespaces]
 jobs = { pattern = "work-queue", queue = { attempts = 2, backoff = "10ms", keep = "1h" } }
@@ -26,6 +29,21 @@ def shared_server(tmp_path_factory):
 def server(shared_server):
     shared_server.reset()
     return shared_server
+
+
+@pytest.fixture(scope="session")
+def tables():
+    for alias in WRITABLE:
+        call_command("migrate", database=alias, verbosity=0)
+    return [apps.get_model("wrs_client.Marker").objects.using(alias) for alias in WRITABLE]
+
+
+@pytest.fixture(autouse=True)
+def markers(tables):
+    """Counts the markers of each writable database."""
+    for table in tables:
+        table.all().delete()
+    return lambda: [table.count() for table in tables]
 
 
 @pytest.fixture

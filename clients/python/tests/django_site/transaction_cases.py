@@ -152,11 +152,11 @@ def driver_error(**fields):
 def test_a_commit_that_fails_cancels_only_after_a_certain_rollback(states, monkeypatch, caplog, error, left):
     with monkeypatch.context() as patch, pytest.raises(type(error)), transaction.atomic():
         patch.setattr(connections["default"], "_commit", unittest.mock.Mock(side_effect=error))
-        cursor = echo.enqueue().id.split(":")[1]
+        echo.enqueue()
     with rolled_back():
         pass
     [message] = caplog.messages
-    assert (states(), "outcome of a commit is unknown" in message, cursor in message) == (left, bool(left), True)
+    assert (states(), "outcome of a commit is unknown" in message) == (left, bool(left))
 
 
 def test_a_commit_that_django_refuses_leaves_the_task_in_its_transaction(states):
@@ -171,12 +171,10 @@ def test_the_success_of_a_proxy_is_no_cancellation(caplog):
         echo.enqueue()
         stack.enter_context(respx.mock)
         respx.post().respond(200)
-    assert "Cannot cancel these tasks" in caplog.text
+    assert "Cannot cancel 1 tasks" in caplog.text
 
 
-def test_a_lost_connection_cancels(states, monkeypatch):
-    # Django never closes a database in memory.
-    monkeypatch.setattr(connections["other"], "is_in_memory_db", lambda: False)
+def test_a_lost_connection_cancels(states):
     with transaction.atomic("other"), transaction.atomic():
         echo.enqueue()
         connections["other"].close()
@@ -191,6 +189,8 @@ def test_a_forked_child_does_not_cancel_the_tasks_of_its_parent(states):
         echo.enqueue()
         if not (child := os.fork()):
             try:
+                # The database's connection belongs to the parent.
+                connections["default"]._savepoint_rollback = lambda _: None
                 transaction.savepoint_rollback(savepoint)
             finally:
                 os._exit(0)
@@ -229,15 +229,14 @@ def test_polling_starts_only_the_awaited_task(states):
         until(lambda: result.refresh() or states(), ["ready", "delayed"])
 
 
-def test_a_transaction_that_outlasts_the_delay_is_reported(server, states, monkeypatch, caplog):
+def test_a_commit_skips_the_tasks_that_no_longer_wait(server, states, monkeypatch, caplog):
     monkeypatch.setattr(_transactions, "HOLD_SECONDS", 0.01)
     with transaction.atomic():
         cancelled, *_ = (echo.enqueue() for _ in range(3))
         server.relay.cancel("jobs:default", cancelled.id.split(":")[1])
         server.relay.request("POST", "/channels/jobs:default/leases?for=1h&wait=30s")
         until(states, ["ready", "leased"])
-    [warning] = caplog.messages
-    assert "3 tasks may have run without its changes" in warning
+    assert (states(), caplog.messages) == (["ready", "leased"], [])
 
 
 def test_an_outage_at_the_commit_costs_one_request_and_loses_no_task(states, monkeypatch, caplog):
@@ -265,13 +264,14 @@ def test_the_error_of_a_proxy_does_not_end_the_holding_of_tasks(states, status):
         assert states() == ["delayed"]
 
 
-def test_an_outage_at_the_rollback_names_the_tasks_that_will_run(monkeypatch, caplog):
+def test_an_outage_at_the_rollback_costs_one_request_and_runs_no_task(monkeypatch, caplog, signalled):
     fail = unittest.mock.AsyncMock(side_effect=RelayError("wrs is down.", code="unreachable"))
     with monkeypatch.context() as patch, rolled_back():
-        cursors = [echo.enqueue().id.split(":")[1] for _ in range(2)]
+        echo.enqueue()
+        echo.enqueue()
         patch.setattr(Http, "request", fail)
-    error = caplog.records[-1]
-    assert (fail.call_count, error.levelname, all(each in error.message for each in cursors)) == (1, "ERROR", True)
+    assert (fail.call_count, "Cannot cancel 2 tasks" in caplog.text) == (1, True)
+    assert (run_tasks(deferred=True), [name for name, *_ in signalled]) == (2, ["enqueued"] * 2)
 
 
 @pytest.mark.parametrize(("end", "left"), [(transaction.commit, ["ready"]), (transaction.rollback, [])])
@@ -287,7 +287,7 @@ def test_without_autocommit_the_task_of_a_block_waits_for_the_manual_end(states,
         transaction.set_autocommit(True)
 
 
-def test_a_test_case_holds_no_task_and_only_its_own_rollbacks_cancel(states):
+def test_a_test_case_holds_no_task_and_only_its_own_rollbacks_cancel(states, markers):
     class Case(TestCase):
         @classmethod
         def setUpTestData(cls):
@@ -299,13 +299,13 @@ def test_a_test_case_holds_no_task_and_only_its_own_rollbacks_cancel(states):
                 echo.enqueue()
             with rolled_back():
                 echo.enqueue()
-            assert (states(), callbacks) == (["ready"] * 2, [])
+            assert (states(), callbacks, markers()) == (["ready"] * 2, [], [0, 0])
 
     outcome = unittest.TestSuite([Case("test")]).run(unittest.TestResult())
     assert (outcome.testsRun, outcome.errors, outcome.failures, states()) == (1, [], [], ["ready"] * 2)
     with rolled_back():
         echo.enqueue()
-    assert states() == ["ready"] * 2
+    assert (states(), run_tasks(), states()) == (["ready"] * 2, 2, [])
 
 
 def test_run_tasks_does_not_wait_for_the_commit_of_its_thread():

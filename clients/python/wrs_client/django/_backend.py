@@ -5,14 +5,14 @@ import functools
 import math
 import time
 from collections.abc import Mapping
-from typing import Any, cast
+from typing import Any
 
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.tasks import signals, task_backends
 from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
-from django.utils.crypto import constant_time_compare, get_random_string
+from django.utils.crypto import constant_time_compare
 from django.utils.json import normalize_json
 
 from .._blocking import Relay
@@ -21,7 +21,7 @@ from .._events import TaskInfo
 from .._http import node_urls
 from .._responses import ForeignResponse
 from .._retry_delay import SECONDS_MAX
-from . import _transactions
+from . import _markers, _transactions
 from ._checks import check_backend, connection_problems, queue_name_problem
 from ._invocation import (
     CHANNEL_PREFIX,
@@ -40,7 +40,6 @@ from ._result import (
     to_datetime,
 )
 
-NONCE_LENGTH = 16
 RELAYS_MAX = 16
 RETRY_SECONDS = 30
 # Even without retries, a request needs time for its response.
@@ -99,31 +98,34 @@ class Backend(BaseTaskBackend):
         return list(check_backend(self.alias, self._params))
 
     def enqueue(self, task: AnyTask, args: Any, kwargs: Any) -> Result:  # type: ignore[override]
-        """Returns once the task is on disk, or raises `RelayError`. Inside a transaction, the commit starts the task, and a rollback cancels it."""
+        """Returns once the task is on disk, or raises `RelayError`. Inside a transaction, the task runs only after the commit."""
         self.validate_task(task)
         _check_runnable(task)
         now = math.floor(time.time() * 1000)
         run_after = None if task.run_after is None else math.ceil(task.run_after.timestamp() * 1000)
-        invocation = Invocation(
-            path=task.module_path,
-            args=cast("list[Any]", normalize_json(args)),
-            kwargs=cast("dict[str, Any]", normalize_json(kwargs)),
-            queue=task.queue_name,
-            enqueued_at=now,
-            run_after=run_after,
-            nonce=get_random_string(NONCE_LENGTH),
-        )
+        args, kwargs = normalize_json(args), normalize_json(kwargs)
         relay, channel, delay = self._caller_relay, CHANNEL_PREFIX + task.queue_name, _delay(task)
         if transactions := _transactions.open_transactions():
             _transactions.check_token(relay, channel)
+        committing = list(filter(_transactions.will_commit, transactions))
         # A commit can only make a task ready, so a deferred task keeps its own delay.
-        is_held = delay is None and any(map(_transactions.will_commit, transactions))
-        hold = _transactions.HOLD_SECONDS if is_held else None
-        held_until = hold and time.monotonic() + hold
-        cursor = relay.publish(channel, invocation.sign(), name=invocation.name, delay=hold or delay).cursor
+        if committing and delay is None:
+            delay = _transactions.HOLD_SECONDS
+        with _markers.insert(committing, self.alias, task.queue_name, now) as markers:
+            invocation = Invocation(
+                path=task.module_path,
+                args=args,
+                kwargs=kwargs,
+                queue=task.queue_name,
+                enqueued_at=now,
+                run_after=run_after,
+                nonce=markers.nonce,
+            )
+            cursor = relay.publish(channel, invocation.sign(), name=invocation.name, delay=delay).cursor
+            markers.set_cursor(cursor)
         result = new_result(task, self.alias, invocation, cursor)
         if transactions and cursor:
-            pending = _transactions.PendingTask(relay, channel, cursor, held_until)
+            pending = _transactions.PendingTask(relay, channel, cursor, markers.nonce, run_after, bool(committing))
             _transactions.settle_with(transactions, result.id, pending)
         # The task is stored, so a receiver's exception must not tell the caller otherwise. Django logs it.
         signals.task_enqueued.send_robust(type(self), task_result=result)

@@ -11,6 +11,7 @@ from django.core import checks
 from .._http import node_urls
 from .._work.options import signature_of
 from ._invocation import QUEUE_NAME, import_task
+from ._markers import MISSING_APP
 
 KEYS = ("BACKEND", "QUEUES", "OPTIONS")
 OPTIONS = ("URL", "TOKEN", "RETRY_FOR", "SCHEDULES")
@@ -26,9 +27,7 @@ def check_backend(alias: str, params: Mapping[str, Any]) -> Iterator[checks.Chec
         for text in texts:
             yield checks.Error(text, obj=where, id=f"wrs.{code}")
     if not apps.is_installed("wrs_client.django"):
-        yield checks.Warning(
-            "The command wrs_worker needs 'wrs_client.django' in INSTALLED_APPS.", obj=where, id="wrs.W001"
-        )
+        yield checks.Error(MISSING_APP, obj=where, id="wrs.E005")
     if "django_tasks" in sys.modules:
         text = "Import django.tasks instead of django_tasks. The backend uses Django's own signals and exceptions."
         yield checks.Warning(text, obj=where, id="wrs.W002")

@@ -25,6 +25,7 @@ from .._retry_delay import is_release
 from .._work.failure import error_text
 from ._backend import Backend, get_backend, is_in_worker, load_result
 from ._invocation import Invocation, UntrustedMessage, read_invocation
+from ._markers import require_commit
 from ._result import Result, plain_error, set_attempt, update
 
 # Django's class is generic only in its type stubs.
@@ -62,8 +63,10 @@ class Handler:
         # Each attempt has a context of its own.
         is_in_worker.set(True)
         backend = get_backend(self._alias)
+        invocation = self._verify(backend, attempt)
+        require_commit(backend.relay, invocation, attempt.cursor)
         # A failed import is retried, because during a deployment only the new workers may have the function.
-        result = load_result(self._alias, self._verify(backend, attempt), attempt.cursor)
+        result = load_result(self._alias, invocation, attempt.cursor)
         set_attempt(result, attempt.attempt, attempt.worker, timezone.now())
         update(result, status=TaskResultStatus.RUNNING)
         # Django logs the exception of a receiver. It must not repeat finished work, or hide the task's own exception.

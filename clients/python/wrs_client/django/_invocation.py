@@ -7,7 +7,7 @@ a valid signature. wrs cannot sign the run of a schedule, so that run gets its p
 import json
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from typing import Any
 
 from django.core import signing
@@ -45,7 +45,7 @@ class Invocation:
     enqueued_at: int | None
     run_after: int | None
     nonce: str | None
-    """The random part of the result's id, because a cursor can be guessed. The run of a schedule has none."""
+    """The random part of the result's id, because a cursor can be guessed. It also names the task's markers. The run of a schedule has none."""
 
     @property
     def is_scheduled(self) -> bool:
@@ -82,7 +82,9 @@ def read_invocation(message: WrsTask | TaskInfo, queue: str, schedules: Mapping[
         raise UntrustedMessage(
             "The task is not signed with this application's SECRET_KEY or SECRET_KEY_FALLBACKS."
         ) from None
-    invocation = Invocation(**json.loads(text))
+    # A later version may add fields.
+    known = {each.name for each in fields(Invocation)}
+    invocation = Invocation(**{name: value for name, value in json.loads(text).items() if name in known})
     if invocation.queue != queue:
         raise UntrustedMessage(f"The task was signed for the queue {invocation.queue}.")
     return invocation

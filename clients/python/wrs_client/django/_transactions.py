@@ -1,7 +1,7 @@
-"""Ties a task to the transactions around its `enqueue`: their commits start it, and a rollback of any of them cancels it.
+"""Starts a task when the transactions around its `enqueue` have committed, and cancels it when one is rolled back.
 
 The task is stored at once with a delay, which the commit ends. `enqueue` can therefore return an id or raise, and a process that dies after
-its commit loses no task.
+its commit loses no task. If a start or a cancellation does not happen, the task's markers still decide whether it runs.
 """
 
 import functools
@@ -20,8 +20,9 @@ from .._errors import RelayError
 from .._http import channel_path, log
 from .._io_blocking import run
 from .._responses import ForeignResponse
+from ._markers import sqlstate, waive, waiver_name
 
-# A longer transaction cannot hold its tasks back, and a task whose start has failed is this late.
+# A task whose start has failed is this late.
 HOLD_SECONDS = 15 * 60
 # A caller that polls a result for this long waits for it. One that only shows the status must not start the task.
 POLL_SECONDS = 0.5
@@ -38,13 +39,20 @@ class PendingTask:
     relay: Relay
     channel: str
     cursor: str
-    held_until: float | None
-    """The end of the delay that holds the task back, if it has one."""
+    nonce: str
+    run_after: int | None
+    is_held: bool
+    """Whether the task waits for the commit."""
+    is_waived: bool = False
     first_polled_at: float | None = None
     number: int = field(default_factory=lambda: next(_sequence))
     process: int = field(default_factory=os.getpid)
     uncommitted: set[_Observer] = field(default_factory=set)
     """The connections that can still cancel the task."""
+
+    @property
+    def can_start(self) -> bool:
+        return self.is_held and (self.run_after or 0) <= time.time() * 1000
 
 
 class _Observer:
@@ -97,7 +105,7 @@ class _Observer:
         except BaseException as error:
             # Inside `atomic`, Django refuses the call and sends nothing.
             if not (self._connection.in_atomic_block or _is_certain_rollback(error)):
-                self._leave_to_run()
+                self._leave_to_markers()
             raise
         for result_id, task in list(self.tasks.items()):
             if self not in task.uncommitted:
@@ -109,15 +117,15 @@ class _Observer:
         if not self._connection.commit_on_exit:
             self._start_committed()
 
-    def _leave_to_run(self) -> None:
+    def _leave_to_markers(self) -> None:
         """Keeps the tasks from the rollback that follows. Their delay stays, because the commit may still be in progress."""
         tasks = {result_id: task for result_id, task in self.tasks.items() if self in task.uncommitted}
         for result_id, task in tasks.items():
             task.uncommitted.remove(self)
             del self.tasks[result_id]
         if tasks:
-            text = "The outcome of a commit is unknown, so these tasks will run unless you cancel them: %s."
-            log.error(text, ", ".join(f"{task.channel} {task.cursor}" for task in tasks.values()))
+            text = "The outcome of a commit is unknown, so %d tasks run only if it has succeeded, within %g seconds."
+            log.warning(text, len(tasks), HOLD_SECONDS)
 
     def _run_hooks(self, run_hooks: Callable[[], None]) -> None:
         # A hook can have a transaction of its own.
@@ -165,11 +173,11 @@ class _Observer:
 
 def _is_certain_rollback(error: BaseException) -> bool:
     """Whether the database has refused a commit. After any other error, only its response may be lost."""
-    sqlstate = getattr(error.__cause__, "sqlstate", None) or getattr(error.__cause__, "pgcode", None) or ""
+    code = sqlstate(error)
     return (
         isinstance(error, IntegrityError)
         # Class 40 is a rollback, apart from "statement completion unknown". P0 is the exception of a deferred trigger.
-        or (sqlstate.startswith(("40", "P0")) and sqlstate != "40003")
+        or (code.startswith(("40", "P0")) and code != "40003")
         # MySQL's deadlock, and a busy SQLite.
         or error.args[:1] in ((1213,), ("database is locked",))
     )
@@ -195,7 +203,7 @@ def check_token(relay: Relay, channel: str) -> None:
         if error.status != 403 or isinstance(error, ForeignResponse):
             raise
         raise ImproperlyConfigured(
-            f"TOKEN may not cancel the tasks of {channel}, so they would run after a rollback. "
+            f"TOKEN may not start or cancel the tasks of {channel} when their transaction ends. "
             "Use the API token, or enqueue with transaction.on_commit()."
         ) from error
 
@@ -218,35 +226,42 @@ def _pending_tasks() -> Iterator[dict[str, PendingTask]]:
 def start_if_awaited(result_id: str) -> None:
     """Otherwise the task and its caller would wait for each other."""
     for tasks in _pending_tasks():
-        if (task := tasks.get(result_id)) and task.held_until:
+        if (task := tasks.get(result_id)) and task.is_held:
             task.first_polled_at = task.first_polled_at or time.monotonic()
-            if time.monotonic() - task.first_polled_at >= POLL_SECONDS:
+            if task.can_start and time.monotonic() - task.first_polled_at >= POLL_SECONDS:
+                waive(task.relay, task.nonce)
+                task.is_waived = True
                 _end_hold(task)
 
 
 def start_held_tasks() -> None:
     for tasks in _pending_tasks():
-        _start(list(tasks.values()))
+        for task in tasks.values():
+            if task.can_start:
+                _end_hold(task)
 
 
 def _end_hold(task: PendingTask) -> None:
     _request(task.relay, task.channel, task.cursor, "run")
-    task.held_until = None
+    task.is_held = False
+
+
+def _end_waiver(task: PendingTask) -> None:
+    if task.is_waived:
+        task.relay.delete_channel(waiver_name(task.nonce))
 
 
 def _start(tasks: list[PendingTask]) -> None:
     """Does not raise, because the transaction has ended. It stops at a failure, so that an outage costs the caller `RETRY_FOR` only once."""
-    if early := [task.cursor for task in tasks if task.held_until and task.held_until <= time.monotonic()]:
-        text = "A transaction has lasted over %g seconds, so %d tasks may have run without its changes. The first is %s. Enqueue them with on_commit."
-        log.warning(text, HOLD_SECONDS, len(early), early[0])
     try:
         for task in tasks:
-            if task.held_until:
+            if task.can_start:
                 _end_hold(task)
+            _end_waiver(task)
     except RelayError as error:
         log.warning(
             "Cannot start %d tasks after their transaction. They are stored, and start within %g seconds: %s",
-            sum(bool(task.held_until) for task in tasks),
+            sum(task.can_start for task in tasks),
             HOLD_SECONDS,
             error,
         )
@@ -254,19 +269,20 @@ def _start(tasks: list[PendingTask]) -> None:
 
 def _cancel(tasks: list[PendingTask]) -> None:
     """Like `_start`, this does not raise, and stops at a failure."""
-    labels = [f"{task.channel} {task.cursor}" for task in tasks]
     log.warning(
-        "Cancelling %d tasks, because their transaction was rolled back. The first is %s. "
+        "Cancelling %d tasks, because their transaction was rolled back. The first is %s %s. "
         "To run a task in any case, enqueue it outside atomic().",
         len(tasks),
-        labels[0],
+        tasks[0].channel,
+        tasks[0].cursor,
     )
     for index, task in enumerate(tasks):
         try:
+            _end_waiver(task)
             _request(task.relay, task.channel, task.cursor, "cancel")
         except RelayError as error:
-            text = "Cannot cancel these tasks of a transaction that was rolled back, so they will run unless you cancel them: %s. %s"
-            log.error(text, ", ".join(labels[index:]), error)
+            text = "Cannot cancel %d tasks of a transaction that was rolled back. They become dead letters instead: %s"
+            log.warning(text, len(tasks) - index, error)
             return
 
 

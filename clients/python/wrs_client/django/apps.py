@@ -1,4 +1,4 @@
-"""The app that provides `manage.py wrs_worker`."""
+"""The app that provides `manage.py wrs_worker` and the table of markers."""
 
 from django.apps import AppConfig
 

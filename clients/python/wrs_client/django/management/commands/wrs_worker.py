@@ -16,6 +16,7 @@ from wrs_client.django._backend import Backend, get_backend
 from wrs_client.django._checks import queue_name_problem
 from wrs_client.django._handler import Handler
 from wrs_client.django._invocation import CHANNEL_PREFIX
+from wrs_client.django._sweeper import sweep_until
 
 WORK_OPTIONS = ("concurrency", "processes", "max_tasks_per_process", "time_limit", "stop_timeout")
 
@@ -81,6 +82,10 @@ class Command(BaseCommand):
                     )
                     for queue in queues
                 ]
+                # A database that hangs must not prevent the exit.
+                threading.Thread(
+                    target=sweep_until, args=(stop, backend), name="wrs_client-sweeper", daemon=True
+                ).start()
                 self._print(f"Waiting for tasks in {', '.join(CHANNEL_PREFIX + queue for queue in queues)}.")
                 # A worker ends by itself only if it has failed. The process must then end too, so that its supervisor notices.
                 while not (signalled.is_set() or wait(workers, SIGNAL_CHECK_SECONDS, FIRST_COMPLETED).done):

@@ -1,0 +1,386 @@
+"""A task runs only if its transactions have committed, and its markers are deleted only when it cannot run again."""
+
+import contextlib
+import signal
+import sys
+import threading
+import time
+from datetime import timedelta
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+from asgiref.sync import async_to_sync
+from backend_cases import cursor, refreshed, with_options
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management import call_command
+from django.db import DatabaseError, OperationalError, connections, transaction
+from django.db.models import signals
+from django.tasks import task_backends
+from django.test import override_settings
+from django.utils import timezone
+from site_tasks import Refused, echo, fail
+from support import Process, tasks, until, working
+from transaction_cases import rolled_back
+from wrs_client import Nack, Relay, RelayError
+from wrs_client._http import Http
+from wrs_client.django import _markers, _sweeper, _transactions
+from wrs_client.django._handler import Handler
+from wrs_client.django.testing import run_tasks
+
+QUEUE = "jobs:default"
+# It kills itself after `enqueue`, or when the database in its argument has committed.
+VIEW = """
+import django, os, sys
+from datetime import timedelta
+django.setup()
+from django.db import transaction
+from django.utils import timezone
+from site_tasks import echo
+
+die = lambda: os.kill(os.getpid(), 9)
+with transaction.atomic("other"), transaction.atomic("default"):
+    if sys.argv[1] != "neither":
+        transaction.on_commit(die, sys.argv[1])
+    for task in (echo, echo.using(run_after=timezone.now() + timedelta(hours=1))):
+        print(task.enqueue().id, flush=True)
+    if sys.argv[1] == "neither":
+        die()
+"""
+
+
+@pytest.fixture
+def start_python(stack, server):
+    variables = {"RELAY_URL": server.url, "RELAY_TOKEN": server.api_token}
+    return lambda *arguments: Process(stack, [sys.executable, *arguments], variables)
+
+
+@pytest.fixture
+def worker(server):
+    """A worker with database connections of its own."""
+    with working(Relay, server, QUEUE, Handler("default", "default"), results=True):
+        yield
+
+
+@pytest.fixture
+def sweep(tables):
+    def sweep():
+        for table in tables:
+            table.update(check_at=0)
+        for alias in ("replica", "default", "other"):
+            _sweeper.sweep(task_backends["default"], alias, threading.Event())
+
+    return sweep
+
+
+@contextlib.contextmanager
+def without_table(alias):
+    call_command("migrate", "wrs_client", "zero", database=alias, verbosity=0)
+    try:
+        yield
+    finally:
+        call_command("migrate", database=alias, verbosity=0)
+
+
+def committed(task=echo, *arguments):
+    with transaction.atomic():
+        return task.enqueue(*arguments)
+
+
+def waivers(server):
+    return server.relay.request("GET", f"/channels?search={_markers.WAIVER_PREFIX}")["data"]
+
+
+def wait_for_release(server, caplog, result):
+    until(lambda: f"Task {cursor(result)} waits" in caplog.text, True)
+    until(lambda: server.relay.task(QUEUE, cursor(result)).state, "delayed")
+
+
+def test_the_migration_matches_the_model():
+    with override_settings(DATABASE_ROUTERS=[]):
+        call_command("makemigrations", "--check", "--dry-run")
+
+
+@pytest.mark.parametrize(("last", "missing"), [("neither", "default"), ("default", "other"), ("other", None)])
+def test_the_tasks_of_a_killed_process_run_only_if_every_database_has_committed(
+    server, start_python, monkeypatch, signalled, last, missing
+):
+    view = start_python("-c", VIEW, last)
+    assert view.ended() == -signal.SIGKILL, view.lines
+    results = [echo.get_result(line.strip()) for line in view.lines]
+    assert run_tasks(deferred=True) == 2
+    if not missing:
+        assert [refreshed(result).status for result in results] == ["SUCCESSFUL"] * 2
+        return
+    assert tasks(server, QUEUE) == [("delayed", 0)] * 2
+    monkeypatch.setattr(_markers, "TRANSACTION_SECONDS_MAX", 0)
+    for _ in range(2):
+        for _ in results:
+            with pytest.raises(Nack):
+                run_tasks(deferred=True)
+        for result in results:
+            assert refreshed(result).status == "FAILED"
+            assert f"not committed within a day: the database {missing!r}" in result.errors[0].traceback
+        server.relay.request("POST", f"/channels/{QUEUE}/dead/all/retry")
+    assert signalled == []
+
+
+def test_a_savepoint_takes_its_markers_with_it_even_if_its_tasks_cannot_be_cancelled(monkeypatch, markers):
+    with transaction.atomic():
+        before = echo.enqueue()
+        with monkeypatch.context() as patch, rolled_back():
+            undone = async_to_sync(echo.aenqueue)()
+            patch.setattr(Http, "request", AsyncMock(side_effect=RelayError("wrs is down.")))
+        after = async_to_sync(echo.aenqueue)()
+    assert (run_tasks(deferred=True), markers()) == (3, [2, 0])
+    assert [refreshed(each).status for each in (before, undone, after)] == ["SUCCESSFUL", "READY", "SUCCESSFUL"]
+
+
+@pytest.mark.parametrize("has_committed", [False, True])
+def test_the_marker_decides_after_a_commit_with_an_unknown_outcome(monkeypatch, has_committed):
+    commit = connections["default"]._commit
+
+    def lose_response():
+        if has_committed:
+            commit()
+        raise OperationalError("server closed the connection unexpectedly")
+
+    with monkeypatch.context() as patch, pytest.raises(OperationalError), transaction.atomic():
+        patch.setattr(connections["default"], "_commit", lose_response)
+        result = echo.enqueue()
+    assert (run_tasks(deferred=True), refreshed(result).status) == (1, "SUCCESSFUL" if has_committed else "READY")
+
+
+def test_a_commit_that_postgresql_turns_into_a_rollback_runs_no_task():
+    with transaction.atomic():
+        result = echo.enqueue()
+        with pytest.raises(DatabaseError), connections["default"].cursor() as query:
+            query.execute("SELECT * FROM nothing")
+    is_aborted = connections["default"].vendor == "postgresql"
+    assert (run_tasks(), refreshed(result).status) == (1, "READY" if is_aborted else "SUCCESSFUL")
+
+
+def test_a_task_whose_enqueue_has_raised_has_no_marker_and_does_not_run(server, monkeypatch, markers):
+    publish = Relay.publish
+
+    def lose_response(*arguments, **options):
+        publish(*arguments, **options)
+        raise RelayError("No response.", code="no-response")
+
+    with transaction.atomic(), transaction.atomic("other"):
+        kept = echo.enqueue()
+        with monkeypatch.context() as patch, pytest.raises(RelayError):
+            patch.setattr(Relay, "publish", lose_response)
+            echo.enqueue()
+    assert (markers(), run_tasks(deferred=True), refreshed(kept).status) == ([1, 1], 2, "SUCCESSFUL")
+    assert tasks(server, QUEUE) == [("delayed", 0)]
+
+
+@pytest.mark.parametrize("is_deferred", [False, True])
+def test_a_task_waits_for_a_long_transaction_and_starts_at_its_commit(server, worker, monkeypatch, caplog, is_deferred):
+    caplog.set_level("INFO", "wrs_client")
+    monkeypatch.setattr(_transactions, "HOLD_SECONDS", 0.01)
+    monkeypatch.setattr(_markers, "RELEASE_SECONDS_MIN", 900)
+    with transaction.atomic():
+        result = echo.using(run_after=timezone.now() + timedelta(seconds=is_deferred)).enqueue()
+        wait_for_release(server, caplog, result)
+    until(lambda: refreshed(result).status, "SUCCESSFUL")
+    assert (result.attempts, result.errors) == (1, [])
+
+
+def test_an_operator_can_retry_the_task_of_a_transaction_that_commits_after_a_day(server, worker, monkeypatch, sweep):
+    monkeypatch.setattr(_transactions, "HOLD_SECONDS", 0.01)
+    monkeypatch.setattr(_markers, "TRANSACTION_SECONDS_MAX", 0)
+    with transaction.atomic():
+        result = echo.enqueue()
+        until(lambda: tasks(server, QUEUE), [("dead", 1)])
+    sweep()
+    server.relay.request("POST", f"/channels/{QUEUE}/dead/all/retry")
+    until(lambda: refreshed(result).status, "SUCCESSFUL")
+
+
+@pytest.mark.parametrize("is_deferred", [False, True])
+@pytest.mark.parametrize("block", [transaction.atomic, rolled_back])
+def test_a_worker_runs_only_the_task_that_its_transaction_polls(server, worker, monkeypatch, block, is_deferred):
+    monkeypatch.setattr(_transactions, "HOLD_SECONDS", 0.01)
+    with block():
+        other = echo.enqueue()
+        result = echo.using(run_after=timezone.now() + timedelta(seconds=is_deferred)).enqueue(7)
+        until(lambda: refreshed(result).status, "SUCCESSFUL")
+        assert (result.return_value, len(waivers(server))) == ([[7], {}], 1)
+        assert server.relay.task(QUEUE, cursor(other)).finished_at is None
+    assert waivers(server) == []
+
+
+def test_the_retry_of_a_polled_task_runs_after_the_commit(server):
+    with transaction.atomic():
+        result = fail.enqueue("own")
+        until(lambda: refreshed(result) and tasks(server, QUEUE), [("ready", 0)])
+    with pytest.raises(Refused):
+        run_tasks()
+
+
+def test_a_read_only_transaction_gets_no_marker(markers):
+    with transaction.atomic("replica"):
+        alone = echo.enqueue()
+        with transaction.atomic():
+            beside = echo.enqueue()
+        assert not connections["replica"].needs_rollback
+    assert (markers(), run_tasks(), len(beside.id) < 64) == ([1, 0], 2, True)
+    assert [refreshed(result).status for result in (alone, beside)] == ["SUCCESSFUL"] * 2
+
+
+def test_a_database_error_in_the_worker_only_fails_the_attempt(server, monkeypatch):
+    result = committed()
+    monkeypatch.setattr(_markers, "TRANSACTION_SECONDS_MAX", 0)
+    broken = Mock(side_effect=OperationalError("The database is down."))
+    with connections["default"].execute_wrapper(broken), pytest.raises(OperationalError):
+        run_tasks()
+    assert tasks(server, QUEUE) == [("delayed", 1)]
+    assert (run_tasks(deferred=True), refreshed(result).status) == (1, "SUCCESSFUL")
+
+
+def test_a_worker_that_lacks_the_database_only_fails_the_attempt(server, monkeypatch):
+    with transaction.atomic("other"):
+        result = echo.enqueue()
+    with monkeypatch.context() as patch, pytest.raises(ImproperlyConfigured, match="not in DATABASES"):
+        patch.delitem(connections.settings, "other")
+        run_tasks()
+    assert (run_tasks(deferred=True), refreshed(result).status) == (1, "SUCCESSFUL")
+
+
+def test_a_missing_migration_names_its_command(server, markers):
+    with transaction.atomic("other"):
+        echo.enqueue()
+    command = "manage.py migrate wrs_client --database other"
+    with without_table("other"):
+        with transaction.atomic(), transaction.atomic("other"), pytest.raises(ImproperlyConfigured, match=command):
+            echo.enqueue()
+        with pytest.raises(ImproperlyConfigured, match=command):
+            run_tasks()
+        _sweeper.sweep(task_backends["default"], "other", threading.Event())
+    assert (tasks(server, QUEUE), markers()) == ([("delayed", 1)], [0, 0])
+
+
+def test_a_missing_app_fails_only_an_enqueue_inside_a_transaction(server):
+    with override_settings(INSTALLED_APPS=[]):
+        echo.enqueue()
+        with pytest.raises(ImproperlyConfigured, match="Add 'wrs_client.django' to INSTALLED_APPS"):
+            committed()
+    assert tasks(server, QUEUE) == [("ready", 0)]
+
+
+def test_markers_send_no_signals(stack, sweep, markers):
+    receiver = Mock(spec=lambda **_: None)
+    for each in (signals.post_save, signals.post_delete):
+        each.connect(receiver)
+        stack.callback(each.disconnect, receiver)
+    committed()
+    run_tasks()
+    sweep()
+    assert (markers(), receiver.call_count) == ([0, 0], 0)
+
+
+@pytest.mark.parametrize("keep", ["1h", False])
+@pytest.mark.parametrize("end", ["ack", "cancel", "discard"])
+def test_markers_stay_until_their_task_cannot_run_again(server, sweep, markers, keep, end):
+    def post(path, body=None):
+        response = server.relay.request("POST", f"/channels/{QUEUE}/{path}", body)
+        sweep()
+        return response
+
+    def lease():
+        return post("leases?for=1h&wait=30s")["data"][0]["lease"]
+
+    with transaction.atomic(), transaction.atomic("other"):
+        result = echo.enqueue()
+    server.relay.request("PATCH", f"/channels/{QUEUE}", {"queue": {"keep": keep}})
+    sweep()
+    post(f"leases/{lease()}/nack", {"delay": "1h"})
+    post(f"tasks/{cursor(result)}/run")
+    post(f"leases/{lease()}/nack")
+    assert (tasks(server, QUEUE), markers()) == ([("dead", 2)], [1, 1])
+    if end == "discard":
+        post("dead/all/discard")
+    else:
+        post("dead/all/retry")
+        assert markers() == [1, 1]
+        if end == "ack":
+            assert run_tasks() == 1
+            sweep()
+        else:
+            post(f"tasks/{cursor(result)}/cancel")
+    assert (tasks(server, QUEUE), markers()) == ([], [0, 0])
+
+
+def test_the_marker_of_one_database_is_deleted_after_the_rollback_of_another(sweep, markers):
+    with rolled_back(), transaction.atomic("other"):
+        echo.enqueue()
+    assert markers() == [0, 1]
+    sweep()
+    assert markers() == [0, 0]
+
+
+@pytest.mark.parametrize("has_queue", [False, True])
+def test_a_worker_of_another_server_deletes_no_marker(wrs, sweep, markers, has_queue):
+    committed()
+    wrs.reset()
+    with with_options(URL=wrs.url, TOKEN=wrs.api_token):
+        if has_queue:
+            echo.enqueue()
+        sweep()
+    assert markers() == [1, 0]
+
+
+def test_the_markers_of_a_deleted_queue_are_deleted_in_the_end(server, sweep, markers, monkeypatch):
+    committed()
+    server.relay.delete_channel(QUEUE)
+    monkeypatch.setattr(_sweeper, "UNKNOWN_TASK_MS", -1)
+    sweep()
+    assert markers() == [0, 0]
+
+
+def test_a_worker_leaves_the_markers_of_another_backend_while_that_exists(sweep, markers):
+    with override_settings(TASKS=settings.TASKS | {"second": settings.TASKS["default"]}):
+        committed(echo.using(backend="second"))
+        run_tasks()
+        sweep()
+        assert markers() == [1, 0]
+    sweep()
+    assert markers() == [0, 0]
+
+
+def test_a_failed_lookup_deletes_no_marker(server, sweep, markers, monkeypatch, caplog):
+    committed()
+    run_tasks()
+    with with_options(TOKEN=server.token("worker", receive=["jobs:*"])):
+        sweep()
+    with monkeypatch.context() as patch, pytest.raises(RelayError):
+        patch.setattr(Http, "request", AsyncMock(side_effect=RelayError("wrs is down.")))
+        sweep()
+    assert (markers(), "their markers remain" in caplog.text) == ([1, 0], True)
+
+
+def test_a_sweep_passes_waiting_tasks_and_checks_old_ones_less_often(server, tables, monkeypatch):
+    monkeypatch.setattr(_sweeper, "BATCH_SIZE", 2)
+    ages = [0, 0, 3_600_000, 30 * _sweeper.DAY_MS]
+    now = time.time() * 1000
+    for age in ages:
+        result = committed(echo.using(run_after=timezone.now() + timedelta(days=1)))
+        tables[0].filter(cursor=cursor(result)).update(created_at=now - age)
+    for _ in range(3):
+        committed()
+    run_tasks()
+    _sweeper.sweep(task_backends["default"], "default", threading.Event())
+    pauses = sorted((marker.check_at - time.time() * 1000) / 1000 for marker in tables[0].all())
+    assert pauses == pytest.approx([300, 300, 3600, 86400], abs=120)
+
+
+def test_the_command_deletes_markers_while_it_runs(start_python, markers):
+    manage = "from django.core.management import execute_from_command_line as run; from wrs_client.django import _sweeper; _sweeper.SWEEP_SECONDS = 0.1; run()"
+    worker = start_python("-c", manage, "wrs_worker", "default", "--processes", "1")
+    worker.logged("Waiting for tasks")
+    with transaction.atomic("other"):
+        result = echo.enqueue()
+    until(markers, [0, 0])
+    assert (refreshed(result).status, "Cannot delete" in "".join(worker.lines)) == ("SUCCESSFUL", False)

@@ -1,0 +1,194 @@
+"""Keeps a task from running unless the transactions around its `enqueue` have committed.
+
+`enqueue` inserts a marker row in each of them, and a worker runs the task only if it finds them all. The task's signed nonce names the
+databases: it is a random key, followed by a tag for each. Workers of 0.11 would refuse a field for that purpose.
+"""
+
+import contextlib
+import hashlib
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from django.apps import apps
+from django.core.exceptions import ImproperlyConfigured
+from django.db import DatabaseError, connections, transaction
+from django.db.models import QuerySet
+from django.utils.crypto import get_random_string
+
+from .._blocking import Relay
+from .._errors import Nack, RelayError, Release
+from .._fate import FORBIDDEN_STATUSES
+from .._http import channel_path, log
+from .._responses import ForeignResponse
+from ._invocation import Invocation
+
+if TYPE_CHECKING:
+    from .models import Marker
+
+# Django promises ids of fewer than 64 characters, and an id contains the nonce.
+KEY_LENGTH = 12
+TAG_LENGTH = 6
+TRANSACTION_SECONDS_MAX = 86400
+# A task without its marker is released for a quarter of its age, within these limits. The commit ends that delay.
+RELEASE_SECONDS_MIN = 1
+RELEASE_SECONDS_MAX = 15 * 60
+WAIVER_PREFIX = "wrs-django-awaited:"
+
+MISSING_APP = "Add 'wrs_client.django' to INSTALLED_APPS, and run `manage.py migrate`."
+NOT_COMMITTED = (
+    "The transaction that enqueued this task has not committed within a day: the database {alias!r} has no marker for it. "
+    "If it still commits, retry the task."
+)
+
+
+class MissingTable(ImproperlyConfigured):
+    """The database has not been migrated."""
+
+
+@contextlib.contextmanager
+def table(alias: str) -> Iterator[QuerySet[Marker]]:
+    """The markers of exactly this database. A router could choose a replica."""
+    if not apps.is_installed("wrs_client.django"):
+        raise ImproperlyConfigured(f"A task that is enqueued inside a transaction needs a table. {MISSING_APP}")
+    try:
+        yield apps.get_model("wrs_client", "Marker").objects.using(alias)
+    except DatabaseError as error:
+        if not _is_missing_table(error):
+            raise
+        raise MissingTable(
+            f"A task that is enqueued inside a transaction needs the table wrs_client_marker, which the database {alias!r} lacks. "
+            f"Run `manage.py migrate wrs_client --database {alias}`."
+        ) from error
+
+
+def sqlstate(error: BaseException) -> str:
+    """PostgreSQL's code for the error, from either version of psycopg."""
+    return getattr(error.__cause__, "sqlstate", None) or getattr(error.__cause__, "pgcode", None) or ""
+
+
+def _is_missing_table(error: DatabaseError) -> bool:
+    """The errors of PostgreSQL, MySQL, SQLite and Oracle."""
+    return (
+        sqlstate(error) == "42P01" or error.args[:1] == (1146,) or str(error).startswith(("no such table", "ORA-00942"))
+    )
+
+
+def is_read_only(error: DatabaseError) -> bool:
+    """The errors of PostgreSQL, MySQL and SQLite."""
+    return (
+        sqlstate(error) == "25006"
+        or error.args[:1] in ((1290,), (1792,), (1836,))
+        or error.args[:1] == ("attempt to write a readonly database",)
+    )
+
+
+def _tag(alias: str) -> str:
+    return hashlib.sha256(alias.encode()).hexdigest()[:TAG_LENGTH]
+
+
+def _marker_id(key: str, alias: str) -> str:
+    """With the key alone, two connections to the same database would wait for each other."""
+    return f"{key}_{_tag(alias)}"
+
+
+@dataclass
+class NewMarkers:
+    """The markers of a task that is being enqueued."""
+
+    key: str = field(default_factory=lambda: get_random_string(KEY_LENGTH))
+    aliases: list[str] = field(default_factory=list)
+
+    @property
+    def nonce(self) -> str:
+        return "_".join([self.key, *map(_tag, self.aliases)])
+
+    def set_cursor(self, cursor: str | None) -> None:
+        for alias in self.aliases:
+            if not connections[alias].needs_rollback:
+                with table(alias) as rows:
+                    rows.filter(id=_marker_id(self.key, alias)).update(cursor=cursor)
+
+
+@contextlib.contextmanager
+def insert(transactions: list[Any], backend: str, queue: str, now: int) -> Iterator[NewMarkers]:
+    """Publish the task inside this block. An exception removes the markers, so a task whose `enqueue` has raised never runs."""
+    new = NewMarkers()
+    with contextlib.ExitStack() as savepoints:
+        for connection in transactions:
+            alias = connection.alias
+            try:
+                # A transaction that must roll back allows no query. Its task still needs the marker, and never gets it.
+                if not connection.needs_rollback:
+                    fields = {"backend": backend, "queue": queue, "created_at": now, "check_at": now}
+                    savepoints.push(_insert_after_savepoint(alias, id=_marker_id(new.key, alias), **fields))
+            except DatabaseError as error:
+                # A read-only transaction, as on a replica, has nothing to commit.
+                if not is_read_only(error):
+                    raise
+            else:
+                new.aliases.append(alias)
+        yield new
+
+
+def _insert_after_savepoint(alias: str, **fields: object) -> contextlib.ExitStack:
+    """Returns the savepoint, which is still open."""
+    with table(alias) as rows, contextlib.ExitStack() as savepoint:
+        savepoint.enter_context(transaction.atomic(alias))
+        # Unlike `create`, this sends no signal, whose receiver could enqueue another task.
+        rows.bulk_create([rows.model(**fields)])
+        return savepoint.pop_all()
+
+
+def waiver_name(nonce: str) -> str:
+    """While this channel exists, the task needs no marker. It is in wrs, because a transaction cannot show a row to a worker before its commit."""
+    return WAIVER_PREFIX + nonce
+
+
+def waive(relay: Relay, nonce: str) -> None:
+    settings = {"pattern": "pub-sub", "timeout": f"{TRANSACTION_SECONDS_MAX}s"}
+    relay.request("PUT", channel_path(waiver_name(nonce)), settings)
+
+
+def _is_waived(relay: Relay, nonce: str) -> bool:
+    try:
+        relay.request("GET", channel_path(waiver_name(nonce)))
+    except RelayError as error:
+        # Only the API token can read or create a waiver.
+        if isinstance(error, ForeignResponse) or error.status not in (404, *FORBIDDEN_STATUSES):
+            raise
+        return False
+    return True
+
+
+def require_commit(relay: Relay, invocation: Invocation, cursor: str | None) -> None:
+    """Raises `Release` while a marker is missing, and in the end `Nack`. Any other error only fails the attempt."""
+    nonce = invocation.nonce or ""
+    alias = _first_uncommitted(nonce)
+    if alias is None or _is_waived(relay, nonce):
+        return
+    age = time.time() - (invocation.enqueued_at or 0) / 1000
+    if age < TRANSACTION_SECONDS_MAX:
+        log.info("Task %s waits, because its transaction on the database %r has not committed.", cursor, alias)
+        raise Release(min(max(age / 4, RELEASE_SECONDS_MIN), RELEASE_SECONDS_MAX))
+    reason = NOT_COMMITTED.format(alias=alias)
+    log.error("Task %s of the queue %s becomes a dead letter. %s", cursor, invocation.queue, reason)
+    raise Nack(reason, dead=True)
+
+
+def _first_uncommitted(nonce: str) -> str | None:
+    key, *tags = nonce.split("_")
+    for tag in tags:
+        # Two aliases can have the same tag.
+        aliases = [alias for alias in connections if _tag(alias) == tag]
+        if not aliases:
+            raise ImproperlyConfigured("The task was enqueued in a transaction on a database that is not in DATABASES.")
+        if not any(_has_marker(key, alias) for alias in aliases):
+            return aliases[0]
+    return None
+
+
+def _has_marker(key: str, alias: str) -> bool:
+    with table(alias) as rows:
+        return rows.filter(id=_marker_id(key, alias)).exists()
