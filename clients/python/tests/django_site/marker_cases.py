@@ -271,14 +271,18 @@ def test_a_missing_app_fails_only_an_enqueue_inside_a_transaction(server):
 
 
 def test_markers_send_no_signals(stack, sweep, markers):
-    receiver = Mock(spec=lambda **_: None)
+    senders = []
+
+    def receiver(sender, **_):
+        senders.append(sender)
+
     for each in (signals.post_save, signals.post_delete):
         each.connect(receiver)
         stack.callback(each.disconnect, receiver)
     committed()
     run_tasks()
     sweep()
-    assert (markers(), receiver.call_count) == ([0, 0], 0)
+    assert (markers(), senders) == ([0, 0], [])
 
 
 @pytest.mark.parametrize("keep", ["1h", False])

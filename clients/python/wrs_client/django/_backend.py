@@ -122,7 +122,8 @@ class Backend(BaseTaskBackend):
                 nonce=markers.nonce,
             )
             cursor = relay.publish(channel, invocation.sign(), name=invocation.name, delay=delay).cursor
-            markers.set_cursor(cursor)
+            if cursor:
+                markers.set_task(relay, channel, cursor)
         result = new_result(task, self.alias, invocation, cursor)
         if transactions and cursor:
             pending = _transactions.PendingTask(relay, channel, cursor, markers.nonce, run_after, bool(committing))

@@ -5,6 +5,7 @@ databases: it is a random key, followed by a tag for each. Workers of 0.11 would
 """
 
 import contextlib
+import functools
 import hashlib
 import time
 from collections.abc import Iterator
@@ -34,6 +35,7 @@ TRANSACTION_SECONDS_MAX = 86400
 # A task without its marker is released for a quarter of its age, within these limits. The commit ends that delay.
 RELEASE_SECONDS_MIN = 1
 RELEASE_SECONDS_MAX = 15 * 60
+CACHED_QUEUES_MAX = 256
 WAIVER_PREFIX = "wrs-django-awaited:"
 
 MISSING_APP = "Add 'wrs_client.django' to INSTALLED_APPS, and run `manage.py migrate`."
@@ -104,11 +106,23 @@ class NewMarkers:
     def nonce(self) -> str:
         return "_".join([self.key, *map(_tag, self.aliases)])
 
-    def set_cursor(self, cursor: str | None) -> None:
+    def set_task(self, relay: Relay, channel: str, cursor: str) -> None:
+        """Records where wrs has stored the task, so that a worker can find out when it has ended."""
         for alias in self.aliases:
             if not connections[alias].needs_rollback:
+                queue_id = _cached_queue_id(relay, channel, cursor.partition("-")[0])
                 with table(alias) as rows:
-                    rows.filter(id=_marker_id(self.key, alias)).update(cursor=cursor)
+                    rows.filter(id=_marker_id(self.key, alias)).update(queue_id=queue_id, cursor=cursor)
+
+
+def load_queue_id(relay: Relay, channel: str) -> str:
+    return str(relay.request("GET", channel_path(channel))["data"]["id"])
+
+
+@functools.lru_cache(CACHED_QUEUES_MAX)
+def _cached_queue_id(relay: Relay, channel: str, log_id: str) -> str:
+    """`log_id` is the first part of a cursor, which changes if the queue is created again."""
+    return load_queue_id(relay, channel)
 
 
 @contextlib.contextmanager

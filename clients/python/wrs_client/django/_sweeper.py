@@ -18,7 +18,7 @@ from django.db.models.functions import Greatest, Least
 
 from .._blocking import Relay
 from .._errors import RelayError
-from .._http import channel_path, log
+from .._http import log
 from . import _markers
 from ._backend import Backend
 from ._invocation import CHANNEL_PREFIX
@@ -82,28 +82,26 @@ def _ended(relay: Relay, batch: list[Marker], now: int) -> Iterator[Marker]:
         queues[CHANNEL_PREFIX + marker.queue].append(marker)
     for channel, markers in queues.items():
         try:
-            log_id = _log_id(relay, channel)
-            yield from (marker for marker in markers if _has_ended(relay, channel, log_id, marker, now))
+            queue_id = _queue_id(relay, channel)
+            yield from (marker for marker in markers if _has_ended(relay, channel, queue_id, marker, now))
         except RelayError as error:
             if error.is_temporary:
                 raise
             log.warning("Cannot find out which tasks of %s have ended, so their markers remain: %s", channel, error)
 
 
-def _log_id(relay: Relay, channel: str) -> str | None:
-    """The first part of the cursors that this queue gives out."""
+def _queue_id(relay: Relay, channel: str) -> str | None:
     try:
-        cursor: str | None = relay.request("GET", channel_path(channel))["data"]["cursor"]
+        return _markers.load_queue_id(relay, channel)
     except RelayError as error:
         if error.code != "no-channel":
             raise
         return None
-    return cursor and cursor.partition("-")[0]
 
 
-def _has_ended(relay: Relay, channel: str, log_id: str | None, marker: Marker, now: int) -> bool:
+def _has_ended(relay: Relay, channel: str, queue_id: str | None, marker: Marker, now: int) -> bool:
     """A dead letter has not ended, because an operator can retry it."""
     if task := relay.task(channel, marker.cursor):
         return task.state in FINAL_STATES
     # Without a record, a task's absence proves its end only in the queue that has stored it.
-    return marker.cursor.partition("-")[0] == log_id or now - marker.created_at > UNKNOWN_TASK_MS
+    return marker.queue_id == queue_id or now - marker.created_at > UNKNOWN_TASK_MS

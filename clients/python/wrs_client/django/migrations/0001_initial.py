@@ -20,6 +20,7 @@ class Migration(migrations.Migration):
                 ("id", models.CharField(max_length=32, primary_key=True, serialize=False)),
                 ("backend", models.CharField(max_length=255)),
                 ("queue", models.CharField(max_length=195)),
+                ("queue_id", models.CharField(max_length=64)),
                 ("cursor", models.CharField(max_length=64)),
                 ("created_at", models.BigIntegerField()),
                 ("check_at", models.BigIntegerField(db_index=True)),
