@@ -289,6 +289,8 @@ def test_without_autocommit_the_task_of_a_block_waits_for_the_manual_end(states,
 
 def test_a_test_case_holds_no_task_and_only_its_own_rollbacks_cancel(states, markers):
     class Case(TestCase):
+        databases = ("default", "other")
+
         @classmethod
         def setUpTestData(cls):
             with transaction.atomic():
