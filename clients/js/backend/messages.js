@@ -16,8 +16,16 @@ import { isList, isPlainObject, refusal, toList } from './values.js';
  */
 export function toMessage(content, options, span) {
   if ('then' in content) return content.then((ready) => toMessage(ready, options, span));
+  return encodeMessage(messageFields(content, options, span));
+}
+
+/**
+ * The fields of a message in `POST /messages`, without its channels.
+ * @param {{ type?: string, data: string }} content @param {Options<'publish'>} options @param {Span} [span]
+ */
+export function messageFields(content, options, span) {
   const { name, user, key, delay, at, group, replace, traceparent, tracestate } = options;
-  return encodeMessage({
+  return {
     type: content.type,
     data: content.data,
     name,
@@ -28,7 +36,7 @@ export function toMessage(content, options, span) {
     group,
     replace: replace || undefined,
     ...(traceparent ? { traceparent, tracestate } : span?.traceContext()),
-  });
+  };
 }
 
 /** Checks the whole list of `publishMany`. An error names the position of its message. @param {unknown} messages @returns {Item[]} */

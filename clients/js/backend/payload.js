@@ -7,6 +7,8 @@ const binary = (/** @type {Uint8Array} */ bytes) => ({
   data: Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength).toString('base64'),
 });
 
+export const isBlob = (/** @type {unknown} */ data) => ['Blob', 'File'].includes(kindOf(data));
+
 /**
  * Returns a promise only for a `Blob`. It avoids `instanceof`, which fails across the contexts of Jest.
  * @param {unknown} data @returns {{ type?: string, data: string } | Promise<{ type?: string, data: string }>}
@@ -15,6 +17,6 @@ export function payload(data) {
   if (typeof data === 'string') return { data };
   if (types.isAnyArrayBuffer(data)) return binary(new Uint8Array(data));
   if (ArrayBuffer.isView(data)) return binary(/** @type {Uint8Array} */ (data));
-  if (['Blob', 'File'].includes(kindOf(data))) return /** @type {Blob} */ (data).arrayBuffer().then(payload);
+  if (isBlob(data)) return /** @type {Blob} */ (data).arrayBuffer().then(payload);
   return { data: toJson(data) };
 }

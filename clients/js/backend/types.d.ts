@@ -389,6 +389,11 @@ export type SignedRequest = [secret: string, headers: Headers | Record<string, s
 
 /** Returns an id as one segment of a channel name, or as a group: `org:user` becomes `org!3Auser`. Throws if that is empty or too long. */
 export function segment(id: Id): string;
+/**
+ * Returns the columns `channel`, `data` and `options` of an outbox row, the last as JSON text. Insert them in your transaction.
+ * The arguments are those of `publish`, for one channel and without a `Blob`. A `delay` counts from the insert.
+ */
+export function outboxRow(channel: string, data: {} | null, options?: PublishOptions): [channel: string, data: string, options: string];
 /** Returns a JWT with HS256. */
 export function signToken(secret: string, user: Id, options?: TokenOptions): string;
 /** Throws `SignatureError` unless the request is signed with `secret`. */

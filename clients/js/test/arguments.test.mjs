@@ -7,7 +7,7 @@ import { readFileSync } from 'node:fs';
 import { after, before, describe, mock, test } from 'node:test';
 import { format, inspect } from 'node:util';
 import { runInNewContext } from 'node:vm';
-import { Nack, Relay, Release, segment, signToken, verifyAuthorize } from '../backend/index.js';
+import { Nack, Relay, Release, outboxRow, segment, signToken, verifyAuthorize } from '../backend/index.js';
 import { startServer } from '../testing/index.js';
 import { PATIENCE_MS, unique } from './helpers.mjs';
 
@@ -78,7 +78,7 @@ const CALLS = Object.entries(table.calls).map(([name, kinds]) => ({
 
 test('the table has every call, and every argument of the types', () => {
   const methods = Object.getOwnPropertyNames(Relay.prototype).filter((name) => name !== 'constructor');
-  const others = ['Relay', 'Nack', 'Release', 'signToken', 'grant', 'segment'];
+  const others = ['Relay', 'Nack', 'Release', 'signToken', 'grant', 'segment', 'outboxRow'];
   assert.deepEqual(CALLS.map(({ call }) => call).sort(), [...methods, ...others].sort());
   for (const { call, positional, options = [], kinds } of CALLS) {
     assert.deepEqual(kinds.map(([name]) => name).sort(), [...positional, ...options].sort(), call);
@@ -116,6 +116,7 @@ const REQUIRED = {
 // Some options have an effect only beside another.
 const BESIDE = {
   'publish.tracestate': { traceparent: 'parent' },
+  'outboxRow.tracestate': { traceparent: 'parent' },
   'Release.pause': { delay: 60 },
 };
 
@@ -172,6 +173,7 @@ async function effectOf(call, parameters) {
     },
     grant: (...given) => authorizeRequest().grant(...given),
     segment: (id) => decodeURIComponent(segment(id).replaceAll('!', '%')),
+    outboxRow,
     follow: (...given) => relay.follow(...given).open(),
     followFeed: (...given) => relay.followFeed(...given).open(),
   };
@@ -232,6 +234,31 @@ for (const { call, positional, options, kinds } of CALLS) {
     }
   });
 }
+
+test('an outbox row has the message that publish sends', async () => {
+  const failure = (error) => [error.name, error.message];
+  const ofRow = ([channel, data, options]) => ({ channels: [channel], data, ...JSON.parse(options) });
+  // The key has left a comma behind.
+  const ofRequests = ([[, , , body]]) => JSON.parse(body.replace(/,(?=[,}])/g, '')).messages[0];
+  for (const name of Object.keys(table.calls.outbox_row).filter((each) => each !== 'channel')) {
+    for (const { value, make } of table.values.filter(({ only = 'node' }) => only === 'node')) {
+      const { data, ...options } = { data: 'text', ...BESIDE[`publish.${name}`], [name]: make ? MADE[make] : value };
+      const effect = (call) => effectOf(call, ['a:a', data, options]).then(JSON.parse);
+      const [row, sent] = [effect('outboxRow').then(ofRow, failure), effect('publish').then(ofRequests, failure)];
+      assert.deepEqual(await row, await sent, `${name}: ${inspect(make ?? value)}`);
+    }
+  }
+});
+
+test('an outbox row refuses what would not arrive', () => {
+  for (const text of ['a\0b', 'a\ud83d']) {
+    assert.throws(() => outboxRow('a:a', text), /PostgreSQL cannot store/);
+    assert.deepEqual(JSON.parse(Buffer.from(outboxRow('a:a', [text])[1]).toString()), [text]);
+  }
+  assert.deepEqual(outboxRow('a:a', Uint8Array.of(0, 255)), ['a:a', 'AP8=', '{"type":"binary"}']);
+  assert.throws(() => outboxRow('a:a', new Blob(['text'])), /cannot wait for a Blob/);
+  assert.throws(() => outboxRow('a:a', 'text', { jobId: 7 }), /no option "jobId"/);
+});
 
 test('Release and schedule also take one object', async () => {
   const release = await effectOf('Release', [30, { pause: true }]);

@@ -6,7 +6,7 @@ import { after, before, describe, mock, test } from 'node:test';
 import * as api from '@opentelemetry/api';
 import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks';
 import { InMemorySpanExporter, SimpleSpanProcessor, TracerProvider } from '@opentelemetry/sdk-trace';
-import { Release, instrument } from '../backend/index.js';
+import { Release, instrument, outboxRow } from '../backend/index.js';
 import { startServer } from '../testing/index.js';
 import { PATIENCE_MS, unique } from './helpers.mjs';
 
@@ -24,6 +24,20 @@ const idOf = (span) => span.spanContext().spanId;
 const parentOf = (span) => span.parentSpanContext?.spanId;
 const failure = ({ status, attributes }) =>
   status.code === api.SpanStatusCode.ERROR ? attributes['error.type'] : null;
+
+test('an outbox row has the context of its span, unless it has its own', () => {
+  const [channel, own] = [unique('jobs'), `00-${'1'.repeat(32)}-${'2'.repeat(16)}-01`];
+  const [caller, ...rows] = tracer.startActiveSpan('pay', (span) => [
+    span,
+    ...[null, own].map((traceparent) => outboxRow(channel, '', { traceparent })),
+  ]);
+  const [send] = spans(`send ${channel}`);
+  assert.equal(parentOf(send), idOf(caller));
+  assert.deepEqual(
+    rows.map(([, , options]) => JSON.parse(options).traceparent.split('-')[2]),
+    [idOf(send), '2'.repeat(16)],
+  );
+});
 
 describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
   let server;

@@ -20,7 +20,7 @@ import jwt
 import pytest
 import respx
 from support import PACKAGE, PATIENCE, both_clients, unique, work
-from wrs_client import AsyncRelay, AuthorizeRequest, Nack, Relay, RelayError, Release, segment, sign_token
+from wrs_client import AsyncRelay, AuthorizeRequest, Nack, Relay, RelayError, Release, outbox_row, segment, sign_token
 from wrs_client._cancellation import Cancellation
 from wrs_client._events import parse_task
 from wrs_client._work.threads import call_handler
@@ -37,6 +37,7 @@ OTHERS = {
     "sign_token": sign_token,
     "grant": AuthorizeRequest("ada", {}, ["room:a", "room:b"]).grant,
     "segment": segment,
+    "outbox_row": outbox_row,
 }
 TIME = datetime(2020, 1, 1, microsecond=123_000, tzinfo=UTC)
 
@@ -82,6 +83,7 @@ REQUIRED = dict.fromkeys(["channel", "name", "queue", "feed", "cursor", "group",
 # Some options have an effect only beside another.
 BESIDE = {
     "publish.tracestate": {"traceparent": "parent"},
+    "outbox_row.tracestate": {"traceparent": "parent"},
     "Release.pause": {"delay": 60},
     "work.max_tasks_per_process": {"processes": 1},
 }
@@ -160,7 +162,7 @@ def effect_of(caplog, monkeypatch):
             return claims.pop("exp") - claims.pop("iat"), claims | {"sub": str(claims["sub"])}
         if call == "segment":
             return unquote(segment(**arguments).replace("!", "%"))
-        if call == "grant":
+        if call in ("grant", "outbox_row"):
             return OTHERS[call](**arguments)
         if call == "Relay":
             result = kind(**arguments).resume("a:a")
@@ -246,6 +248,33 @@ def test_a_message_of_a_list_takes_the_same_values_as_publish(effect_of, name):
             value = MADE[case["make"]] if "make" in case else case["value"]
             message = {"channel": "a:a", "data": "text", **BESIDE.get(f"publish.{name}", {}), name: value}
             assert effect("publish_many", messages=[message]) == effect("publish", **message), value
+
+
+@pytest.mark.parametrize("name", [name for name in CALLS["outbox_row"] if name != "channel"])
+def test_an_outbox_row_has_the_message_that_publish_sends(effect_of, name):
+    def message_of(call, arguments):
+        try:
+            effect = json.loads(effect_of(Relay, call, **arguments))
+        except (TypeError, ValueError) as error:
+            return type(error), str(error)
+        if call == "outbox_row":
+            channel, data, options = effect
+            return {"channels": [channel], "data": data, **json.loads(options)}
+        return json.loads(re.sub(r",(?=[,}])", "", effect[0][-1]))["messages"][0]
+
+    for case in TABLE["values"]:
+        if case.get("only") != "node":
+            value = MADE[case["make"]] if "make" in case else case["value"]
+            arguments = BESIDE.get(f"publish.{name}", {}) | {name: value}
+            assert message_of("outbox_row", arguments) == message_of("publish", arguments), value
+
+
+@pytest.mark.parametrize("text", ["a\0b", "a\ud83d"], ids=ascii)
+def test_an_outbox_row_has_only_text_that_postgresql_can_store(text):
+    with pytest.raises(ValueError, match="PostgreSQL cannot store"):
+        outbox_row("a:a", text)
+    assert json.loads(outbox_row("a:a", [text])[1].encode()) == [text]
+    assert outbox_row("a:a", b"\0\xff") == ("a:a", "AP8=", '{"type":"binary"}')
 
 
 @pytest.mark.parametrize(("text", "seconds"), TABLE["durations"])

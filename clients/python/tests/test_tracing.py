@@ -1,6 +1,7 @@
 """The spans of `instrument`, on the real SDK. tests/interop/test_tracing.py crosses languages and processes."""
 
 import asyncio
+import json
 import threading
 
 import pytest
@@ -9,7 +10,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind
 from support import PATIENCE, Gateway, both_clients, script, tasks, unique, work
-from wrs_client import Relay, RelayError, Release, _tracing
+from wrs_client import Relay, RelayError, Release, _tracing, outbox_row
 from wrs_client.opentelemetry import instrument
 
 
@@ -29,6 +30,18 @@ def spans(provider):
 
 def failure(span):
     return None if span.status.is_ok else span.attributes["error.type"]
+
+
+def test_an_outbox_row_has_the_context_of_its_span_unless_it_has_its_own(provider, spans):
+    own = f"00-{'1' * 32}-{'2' * 16}-01"
+    with provider.get_tracer("shop").start_as_current_span("pay") as caller:
+        rows = [outbox_row("jobs:mail", "", traceparent=each) for each in (None, own)]
+    send, _ = spans("send jobs:mail")
+    assert send.parent == caller.context
+    assert [json.loads(row[2])["traceparent"].split("-")[2] for row in rows] == [
+        f"{send.context.span_id:016x}",
+        "2" * 16,
+    ]
 
 
 @both_clients

@@ -4,6 +4,7 @@ from ._batch import Receipt
 from ._blocking import Feed, Relay, Stream, Subscription
 from ._errors import Nack, NoResult, RelayError, Release, StreamClosed
 from ._events import Event, History, Occupancy, Source, Task, TaskInfo
+from ._outbox import outbox_row
 from ._relay import AsyncFeed, AsyncRelay, AsyncSubscription
 from ._segments import segment
 from ._signing import (
@@ -40,6 +41,7 @@ __all__ = [
     "Subscription",
     "Task",
     "TaskInfo",
+    "outbox_row",
     "segment",
     "sign_token",
     "verify_authorize",
