@@ -29,6 +29,6 @@ def test_every_command_of_the_examples_is_that_of_their_readme() -> None:
 def test_a_step_cannot_be_left_out(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
     reader = Reader(stack, binary, tmp_path)
     with pytest.raises(AssertionError, match="no test runs this step"), reader.follow("outbox") as guide:
-        guide.next("CREATE TABLE")
+        guide.next("wrs outbox schema")
     with pytest.raises(AssertionError, match="does not contain"), reader.follow("outbox") as guide:
         guide.next("COMMIT")

@@ -15,10 +15,12 @@ from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
+import psycopg
 import pytest
 from processes import PATIENCE, ROOT, Process, eventually, reserve_port
 from reader import Reader
 from test_docs import examples
+from test_outbox import follow_outbox
 from wrs_client import Relay, RelayError
 
 
@@ -143,6 +145,7 @@ class HelpDesk:
         reader.run(*examples("backend.md", "sh", "Start the server"))
         with reader.follow("guide-tenants") as guide:
             reader.add_to_configuration(guide.next("[namespaces.desk]"))
+            self.create_tickets = guide.next("CREATE TABLE tickets")
         self.relay = stack.enter_context(Relay(reader.url, reader.token))
         self.sent: list[tuple[str, str]] = []
         # The provider responds with 429 to one request for each of these values of `Retry-After`.
@@ -226,18 +229,34 @@ def test_a_429_of_the_provider_pauses_all_mail(desk: HelpDesk) -> None:
     assert desk.mail_queue()["totals"]["failed"] == 0
 
 
-def test_a_deadline_is_moved_and_cancelled(desk: HelpDesk) -> None:
+def test_a_deadline_is_moved_and_cancelled_with_its_transaction(stack: ExitStack, desk: HelpDesk, monkeypatch: pytest.MonkeyPatch) -> None:
+    db, *_ = follow_outbox(stack, desk.reader)
+    db.query(f"SET ROLE shop; {desk.create_tickets} INSERT INTO tickets VALUES ('acme', 1), ('acme', 2)")
+    monkeypatch.setenv("DATABASE_URL", desk.reader.run("echo $DATABASE_URL"))
+
+    def set_deadline(ticket: int, when: datetime | None, *, rolls_back: bool = False) -> None:
+        async def request() -> None:
+            async with await desk.functions["connect"]() as connection, connection.transaction():
+                await desk.functions["set_deadline"](connection, "acme", ticket, when)
+                if rolls_back:
+                    raise psycopg.Rollback
+
+        asyncio.run(request())
+        db.wait_until_empty()
+
     now = datetime.now(UTC).replace(microsecond=0)
     for days in (1, 90):
         when = now + timedelta(days=days)
         for ticket in (1, 2):
-            desk.call("set_deadline", "acme", ticket, when)
+            set_deadline(ticket, when)
+        set_deadline(1, now, rolls_back=True)
         assert [task["due"] for task in desk.waiting_deadlines()] == [when.timestamp() * 1000] * 2
-    desk.call("cancel_deadline", "acme", 1)
-    desk.call("set_deadline", "acme", 2, now + timedelta(seconds=2))
+    for ticket, when_or_none in (1, now), (1, None), (2, datetime.now(UTC)):
+        set_deadline(ticket, when_or_none)
     desk.start_worker()
     desk.wait_for_mails(1)
-    assert (desk.sent, desk.waiting_deadlines()) == ([("acme", "Ticket 2 is overdue")], [])
+    eventually(lambda: desk.reader.api("GET", "/channels/desk:deadlines")["totals"]["succeeded"] == 2, desk.waiting_deadlines)
+    assert (desk.sent, desk.mail_queue()["totals"]["added"]) == ([("acme", "Ticket 2 is overdue")], 1)
 
 
 def test_a_digest_is_edited_sent_and_stopped(desk: HelpDesk) -> None:

@@ -1,0 +1,139 @@
+"""How wrs reaches the database of its outbox: URLs and TLS, another table, outages, `wrs check`, and its memory."""
+
+import pathlib
+import re
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack
+
+import pytest
+import trustme
+from outbox_setup import IS_NIGHTLY, PASSWORD, Database, Deployment, Node, unique
+from postgres import Postgres
+from processes import PATIENCE, eventually, reserve_port
+
+
+@pytest.fixture(scope="module")
+def postgres() -> Iterator[Postgres]:
+    with ExitStack() as stack:
+        yield Postgres(stack, tcp=True)
+
+
+@pytest.fixture
+def db(postgres: Postgres, binary: str) -> Database:
+    return Database(postgres).create_tables(binary)
+
+
+def check(binary: str, url: str, **settings: str) -> tuple[int, str]:
+    done = subprocess.run([binary, "check"], env={"WRS_OUTBOX": url} | settings, capture_output=True, text=True, check=False, timeout=PATIENCE)
+    assert PASSWORD not in done.stdout + done.stderr
+    return done.returncode, done.stdout + done.stderr
+
+
+def assert_forwards(db: Database, node: Node) -> None:
+    db.insert(channel := unique("log"), "forwarded")
+    db.wait_until_empty()
+    assert node.stored(channel) == ["forwarded"]
+
+
+def test_the_urls_of_providers_work_as_they_are(binary: str, db: Database) -> None:
+    queries = {
+        "RDS": f"sslmode=verify-full&sslrootcert={db.postgres.ca}",
+        "Supabase": "",
+        "Supabase's pooler": "pgbouncer=true&connection_limit=1",
+        "Supabase on Vercel": "sslmode=require&supa=base-pooler.x",
+        "Neon": "sslmode=require&channel_binding=require",
+        "Neon without SNI": "sslmode=require&options=-c%20neon.endpoint%3Dep-cool-darkness-123456",
+    }
+    for provider, query in queries.items():
+        status, output = check(binary, db.url(query).replace("postgres:", "postgresql:"))
+        assert status == 0 and '"wrs_outbox" is usable' in output, (provider, output)
+
+
+def test_verify_full_verifies_the_authority_and_the_name(binary: str, db: Database, tmp_path: pathlib.Path) -> None:
+    trustme.CA().cert_pem.write_to_path(other := tmp_path / "other.pem")
+    for query, host, is_usable in [
+        (f"verify-full&sslrootcert={db.postgres.ca}", "127.0.0.1", False),
+        (f"verify-full&sslrootcert={other}", "localhost", False),
+        ("verify-full", "localhost", False),
+        (f"verify-ca&sslrootcert={db.postgres.ca}", "127.0.0.1", True),
+        (f"verify-ca&sslrootcert={other}", "localhost", False),
+    ]:
+        status, output = check(binary, db.url(f"sslmode={query}", host))
+        assert (status, "certificate" in output) == ((0, False) if is_usable else (1, True)), (query, host, output)
+
+
+def test_check_names_what_is_wrong(stack: ExitStack, binary: str, db: Database) -> None:
+    for url, settings, status, cause in [
+        (db.url(port=reserve_port(stack)), {}, 1, "refused"),
+        (db.url().replace(PASSWORD, f"{PASSWORD}0"), {}, 1, "password"),
+        (db.url(), {"WRS_OUTBOX_TABLE": "missing"}, 1, "does not exist"),
+        (db.url("sslmode=verify-all"), {}, 2, "sslmode"),
+        (db.url().replace("postgres:", "mysql:"), {}, 2, "postgres://"),
+    ]:
+        actual, output = check(binary, url, **settings)
+        assert actual == status and cause in output, output
+    for right in "SELECT ON wrs_outbox", "UPDATE ON wrs_outbox", "DELETE ON wrs_outbox", "INSERT ON wrs_outbox_lease", "UPDATE ON wrs_outbox_lease":
+        db.query(f"REVOKE {right} FROM {db.role}")
+        actual, output = check(binary, db.url())
+        assert actual == 1 and "permission denied" in output, (right, output)
+        db.query(f"GRANT {right} TO {db.role}")
+    db.insert("log:check", "stays")
+    assert check(binary, db.url())[0] == 0
+    assert db.query("SELECT data FROM wrs_outbox WHERE error IS NULL") == ["stays"]
+
+
+def test_a_table_of_another_schema_is_a_quoted_identifier(stack: ExitStack, binary: str, postgres: Postgres, tmp_path: pathlib.Path) -> None:
+    db, settings, quoted = Database(postgres), {"WRS_OUTBOX_TABLE": "My App.Out\"; box's"}, '"My App"."Out""; box\'s{}"'
+    db.query('CREATE SCHEMA "My App"')
+    db.query(subprocess.check_output([binary, "outbox", "schema"], env=settings, text=True, timeout=PATIENCE))
+    db.query(f'GRANT USAGE ON SCHEMA "My App" TO {db.role}; GRANT ALL ON {quoted.format("")}, {quoted.format("_lease")} TO {db.role}')
+    [node] = Deployment(stack, binary, tmp_path, WRS_OUTBOX=db.url(), **settings).nodes
+    db.query(f"INSERT INTO {quoted.format('')} (channel, data) VALUES ('log:1', 'forwarded')")
+    db.wait_for(f"SELECT data FROM {quoted.format('')}", [])
+    assert node.stored("log:1") == ["forwarded"]
+
+
+def test_the_server_serves_without_its_database_or_table(stack: ExitStack, binary: str, postgres: Postgres, tmp_path: pathlib.Path) -> None:
+    db = Database(postgres)
+    (tmp_path / "url").write_text(db.url() + "\n")
+    postgres.crash()
+    try:
+        [node] = Deployment(stack, binary, tmp_path, WRS_OUTBOX_FILE=str(tmp_path / "url"), WRS_LOG_LEVEL="debug").nodes
+        node.server.logged("outbox-unavailable.*refused")
+        assert node.request("POST", "/channels/log:1/messages", data="served").ok
+        assert node.metric("connected") == 0
+    finally:
+        postgres.start()
+    node.server.logged("outbox-unavailable.*does not exist")
+    # PostgreSQL counts the failed attempts.
+    db.wait_for("SELECT xact_rollback >= 2 FROM pg_stat_database WHERE datname = current_database()", [True])
+    assert db.query("SELECT count(*) FROM pg_tables WHERE schemaname = 'public'") == [0]
+    assert [len([line for line in node.events("outbox-unavailable") if cause in line]) for cause in ("refused", "does not exist")] == [1, 1]
+
+    db.create_tables(binary)
+    assert_forwards(db, node)
+    node.wait_for_metrics(connected=1, forwarding=1, published_total=1)
+    assert db.query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = %s", db.role)
+    assert_forwards(db, node)
+    assert PASSWORD not in "".join(node.server.lines) + node.request("GET", "/metrics").text
+
+
+def test_memory_does_not_grow_with_the_rows(stack: ExitStack, binary: str, db: Database, tmp_path: pathlib.Path) -> None:
+    [node] = Deployment(stack, binary, tmp_path, WRS_OUTBOX=db.url()).nodes
+
+    def peak_mib() -> float:
+        found = re.search(r"VmHWM:\s*(\d+) kB", pathlib.Path(f"/proc/{node.server.process.pid}/status").read_text())
+        assert found
+        return int(found[1]) / 1024
+
+    assert_forwards(db, node)
+    before = peak_mib()
+    # Holding any one of these three at once would exceed the limit below.
+    db.query(f"""
+        INSERT INTO wrs_outbox (channel, data) VALUES ('live:1', repeat('x', 70e6::int)), (repeat('x', 70e6::int), '');
+        INSERT INTO wrs_outbox (channel, data) SELECT 'live:1', repeat('x', 500000) FROM generate_series(1, {1000 if IS_NIGHTLY else 140});
+    """)
+    eventually(lambda: node.metric("refused_rows") == 2, lambda: node.server.lines, 5 * PATIENCE)
+    db.wait_for("SELECT count(*) FROM wrs_outbox", [2], 5 * PATIENCE)
+    assert peak_mib() - before < 64
