@@ -83,6 +83,12 @@ def test_check_names_what_is_wrong(stack: ExitStack, binary: str, db: Database) 
     assert db.query("SELECT data FROM wrs_outbox WHERE error IS NULL") == ["stays"]
 
 
+def test_rows_that_a_policy_hides_are_not_taken_for_an_empty_table(binary: str, db: Database) -> None:
+    db.query("ALTER TABLE wrs_outbox ENABLE ROW LEVEL SECURITY")
+    status, output = check(binary, db.url())
+    assert status == 1 and "row-level security" in output, output
+
+
 def test_a_table_of_another_schema_is_a_quoted_identifier(stack: ExitStack, binary: str, postgres: Postgres, tmp_path: pathlib.Path) -> None:
     db, settings, quoted = Database(postgres), {"WRS_OUTBOX_TABLE": "My App.Out\"; box's"}, '"My App"."Out""; box\'s{}"'
     db.query('CREATE SCHEMA "My App"')
@@ -117,6 +123,44 @@ def test_the_server_serves_without_its_database_or_table(stack: ExitStack, binar
     assert db.query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = %s", db.role)
     assert_forwards(db, node)
     assert PASSWORD not in "".join(node.server.lines) + node.request("GET", "/metrics").text
+
+
+def test_a_delete_that_keeps_failing_is_logged_once_and_repeats_nothing(stack: ExitStack, binary: str, db: Database, tmp_path: pathlib.Path) -> None:
+    db.query(f"""
+        CREATE SEQUENCE attempts;
+        GRANT USAGE ON attempts TO {db.role};
+        CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM nextval('attempts'); RAISE 'No deletes.'; END $$;
+        CREATE TRIGGER refuse BEFORE DELETE ON wrs_outbox FOR EACH ROW EXECUTE FUNCTION refuse();
+    """)
+    db.insert("log:1", *(texts := [str(number) for number in range(1500)]))
+    [node] = Deployment(stack, binary, tmp_path, WRS_OUTBOX=db.url()).nodes
+    db.wait_for("SELECT last_value >= 4 FROM attempts", [True])
+    assert len(node.events("No deletes.")) == 1
+    # Only so many rows are in flight that a channel remembers their keys.
+    assert 0 < len(node.stored("log:1")) <= 1000
+    db.query("DROP TRIGGER refuse ON wrs_outbox")
+    db.wait_until_empty()
+    assert node.stored("log:1") == texts
+
+
+@pytest.mark.nightly
+def test_a_row_whose_key_is_forgotten_is_repeated_and_logged(stack: ExitStack, binary: str, db: Database, tmp_path: pathlib.Path) -> None:
+    db.prepare_holding()
+    [node] = Deployment(stack, binary, tmp_path, WRS_OUTBOX=db.url()).nodes
+    with db.hold_deletes():
+        db.insert("log:1", "in flight")
+        db.wait_for_held_delete()
+        node.server.stop()
+    db.query(f"ALTER ROLE {db.role} NOLOGIN")
+    node.start()
+    node.wait_until_ready()
+    for batch in range(11):
+        messages = [{"channels": ["log:1"], "data": "other", "key": f"{batch}.{number}"} for number in range(1000)]
+        assert not node.request("POST", "/messages", json={"messages": messages}).json().get("failed")
+    db.query(f"ALTER ROLE {db.role} LOGIN")
+    db.wait_until_empty()
+    assert node.stored("log:1").count("in flight") == 2
+    node.server.logged("outbox-outcome-unknown")
 
 
 def test_memory_does_not_grow_with_the_rows(stack: ExitStack, binary: str, db: Database, tmp_path: pathlib.Path) -> None:
