@@ -49,7 +49,6 @@ async function openWrs() {
     add,
     addAll: (client, channels, data) => client.query('INSERT INTO wrs_outbox (channel, data) SELECT unnest($1::text[]), $2', [channels, JSON.stringify(data)]),
     async position(channel) {
-      await relay.request('PUT', `/channels/${channel}`, {});
       const { data } = await relay.request('GET', `/channels/${channel}/messages?since=-1&wait=0`);
       return Number(data[0]?.cursor.split('-').at(-1) ?? 0);
     },
@@ -107,11 +106,17 @@ async function openPgBoss() {
 const library = await { wrs: openWrs, centrifugo: openCentrifugo, pgboss: openPgBoss }[libraryName]();
 const [main, ...writers] = await Promise.all(Array.from({ length: 1 + CONCURRENCY }, connect));
 let countArrived;
+let total;
 let nextProbe;
 
 async function published() {
-  let sum = 0;
-  for (let id = 0; id < CHANNELS; id += 1) sum += await library.position(channelOf(id));
+  let [id, sum] = [0, 0];
+  await Promise.all(Array.from({ length: CONCURRENCY }, async () => {
+    while (id < CHANNELS) {
+      const position = await library.position(channelOf(id++));
+      sum += position;
+    }
+  }));
   return sum;
 }
 
@@ -149,8 +154,9 @@ async function timed(count, action) {
 const commands = {
   async prepare({ queue, count, isBacklog, isQueue }) {
     if (isQueue) await library.createQueue(queue);
-    const before = isQueue ? 0 : await published();
-    countArrived = async () => (isQueue ? library.completed(queue) : (await published()) - before);
+    // The first count also keeps the creation of the channels out of the measurements.
+    const before = isQueue ? 0 : (total ??= await published());
+    countArrived = async () => (isQueue ? library.completed(queue) : (total = await published()) - before);
     if (isBacklog) await insertBacklog(count);
   },
   arrived: async () => ({ count: await countArrived() }),
