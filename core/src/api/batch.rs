@@ -1,5 +1,6 @@
 //! The body and the response of `POST /messages`.
 
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
@@ -29,7 +30,12 @@ use crate::settings::Config;
 
 pub(crate) const BATCH_PATH: &str = "/messages";
 /// The maximum number of message-channel pairs in one request.
-const PAIRS_MAX: usize = 1_000;
+pub const PAIRS_MAX: usize = 1_000;
+/// The address of a client inside the node's own process. No real peer has it, because routers discard it (RFC 6666).
+///
+/// It confers no rights. In a batch from it, the first failure of a channel gives the channel's later messages 424, and each failure has
+/// its `detail`.
+pub const OWN_CLIENT: IpAddr = IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1));
 /// The total payload size of all pairs is limited to this multiple of `WRS_MAX_MESSAGE_SIZE`.
 pub(crate) const PAYLOAD_FACTOR: usize = 16;
 /// The maximum length of a channel name or id in a request. The response repeats it in the pair's result.
@@ -297,6 +303,7 @@ pub(crate) fn put_results<'r>(
     body: &mut BytesMut,
     results: impl Iterator<Item = (&'r str, &'r Result<Receipt, Problem>)> + Clone,
     has_strict_keys: bool,
+    has_details: bool,
 ) {
     let mut failures = results.clone().filter_map(|(channel, result)| Some((channel, result.as_ref().err()?)));
     let total = results.clone().count();
@@ -319,7 +326,7 @@ pub(crate) fn put_results<'r>(
         put_json_text(body, channel);
         match result {
             Ok(receipt) => put_receipt_fields(body, receipt),
-            Err(problem) => put_failure_fields(body, problem),
+            Err(problem) => put_failure_fields(body, problem, has_details),
         }
         body.put_u8(b'}');
     }
@@ -341,7 +348,11 @@ fn put_receipt_fields(body: &mut BytesMut, receipt: &Receipt) {
     }
 }
 
-fn put_failure_fields(body: &mut BytesMut, problem: &Problem) {
+fn put_failure_fields(body: &mut BytesMut, problem: &Problem, has_detail: bool) {
+    if has_detail {
+        body.extend_from_slice(br#","detail":"#);
+        put_json_text(body, &problem.detail);
+    }
     body.extend_from_slice(br#","status":"#);
     put_decimal(body, problem.status.as_u16().into());
     body.extend_from_slice(br#","code":"#);

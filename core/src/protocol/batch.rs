@@ -228,14 +228,17 @@ impl Batches {
     fn respond(&mut self, io: &mut Io, key: Key, why: &str, reason: Reason) {
         let Some(mut batch) = self.remove(io, key) else { return };
         batch.fail_open_pairs(io, why, reason);
-        let has_strict_keys = batch.wants_strict_keys();
+        let (has_strict_keys, has_details) = (batch.wants_strict_keys(), batch.client().is_own());
         let Some(stream) = io.remove_request(batch.client().conn) else { return };
         let results = batch.results();
         if batch.is_single() {
-            io.conns().respond(stream, self.receipts.next_with(|body| put_results(body, results, has_strict_keys)));
+            io.conns().respond(
+                stream,
+                self.receipts.next_with(|body| put_results(body, results, has_strict_keys, has_details)),
+            );
         } else {
             let mut body = BytesMut::new();
-            put_results(&mut body, results, has_strict_keys);
+            put_results(&mut body, results, has_strict_keys, has_details);
             io.conns().respond(stream, &Response::json(StatusCode::OK, body));
         }
     }

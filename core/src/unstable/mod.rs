@@ -14,6 +14,7 @@ macro_rules! export {
 export! {
     api = api { WorkerRequest, Posted, PusherCall, PusherOperation, ReadHistory, StreamOptions }
     backup = backup { Contents, MAGIC, Reader }
+    batch = api::batch { OWN_CLIENT, PAIRS_MAX }
     channel_settings = model::settings { QUEUE_FIELDS, SETTING_NAMES }
     control_plane = control_plane { Founders, VERSION }
     cursor = base::cursor { Cursor, Since }

@@ -6,6 +6,8 @@
 //! of the previous one in its group, and is not published if that has a retryable failure. All later pairs of the channel wait too, because
 //! a channel gets its messages in order. Waiting tasks then share an append where possible, so a request costs few disk syncs however its
 //! groups alternate.
+//!
+//! A *strict* order treats all pairs of a channel like that, and publishes none after any failure.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,6 +17,7 @@ use ::http::StatusCode;
 use crate::api::RETRY_AFTER;
 use crate::api::problem::Problem;
 use crate::base::boxed_map::BoxedMap;
+use crate::base::error_code::ErrorCode;
 use crate::model::name::ChannelRef;
 
 type Group = Arc<str>;
@@ -34,11 +37,15 @@ struct Line {
     failed: BoxedMap<Group, Problem>,
     /// The pairs before this index were refused together, and are published one by one.
     split_end: usize,
+    is_strict: bool,
+    /// Whether a pair of a strict line has failed.
+    has_ended: bool,
 }
 
 impl Line {
     fn is_free(&self, group: Option<&Group>) -> bool {
-        !self.is_joined && group.is_none_or(|group| !self.busy.contains(group))
+        let is_taken = self.is_joined || self.is_strict && self.in_flight > 0;
+        !is_taken && group.is_none_or(|group| !self.busy.contains(group))
     }
 }
 
@@ -50,6 +57,7 @@ pub(super) struct GroupOrder {
     by_pair: BTreeMap<usize, usize>,
     /// The lines whose waiting pairs may be able to start.
     released: VecDeque<usize>,
+    is_strict: bool,
 }
 
 impl GroupOrder {
@@ -57,10 +65,25 @@ impl GroupOrder {
         self.lines.get_mut(*self.by_pair.get(&pair)?)
     }
 
+    pub(super) fn strict() -> Self {
+        GroupOrder { is_strict: true, ..GroupOrder::default() }
+    }
+
+    pub(super) fn is_strict(&self) -> bool {
+        self.is_strict
+    }
+
+    /// A pair has failed. In a strict order, the later pairs of its channel are not published.
+    pub(super) fn end_line(&mut self, pair: usize) {
+        if let Some(line) = self.line(pair) {
+            line.has_ended = line.is_strict;
+        }
+    }
+
     /// Returns whether a pair can start now. Otherwise [`GroupOrder::next_released`] returns it later.
     pub(super) fn admit(&mut self, pair: usize, channel: ChannelRef, group: Option<&Group>) -> bool {
         let number = *self.by_channel.entry(channel).or_insert(self.lines.len());
-        self.lines.resize_with(self.by_channel.len(), Line::default);
+        self.lines.resize_with(self.by_channel.len(), || Line { is_strict: self.is_strict, ..Line::default() });
         self.by_pair.insert(pair, number);
         let Some(line) = self.line(pair).filter(|line| !line.waiting.is_empty() || !line.is_free(group)) else {
             return true;
@@ -100,7 +123,12 @@ impl GroupOrder {
 
     /// The result of a task that must not be published.
     pub(super) fn failure(&mut self, pair: usize, group: Option<&Group>) -> Option<Problem> {
-        self.line(pair)?.failed.get(group?).cloned()
+        let line = self.line(pair)?;
+        if line.has_ended {
+            let detail = "The message was not published, because an earlier one of its channel has failed.";
+            return Some(Problem::new(StatusCode::FAILED_DEPENDENCY, detail).coded(ErrorCode::PipelineFailed));
+        }
+        line.failed.get(group?).cloned()
     }
 
     /// Whether the pair was part of a refused append.

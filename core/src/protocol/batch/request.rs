@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 use super::gathered::{Gathered, Message};
 use super::order::GroupOrder;
 use super::{ID, new_tag};
-use crate::api::batch::{BatchEntry, BatchRequest, Receipt};
+use crate::api::batch::{BatchEntry, BatchRequest, OWN_CLIENT, Receipt};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::api::{RETRY_AFTER, check_reply, is_guarded};
@@ -89,6 +89,10 @@ pub(super) struct Client {
 }
 
 impl Client {
+    pub(super) fn is_own(&self) -> bool {
+        self.from == OWN_CLIENT
+    }
+
     fn record_refusal(&self, io: &mut Io, channel: &str, problem: &Problem) {
         let user = self.principal.identity().map(|identity| identity.user().clone());
         io.services.refusals.set_caller(self.conn, Caller { from: Some(self.from), user, channel: None });
@@ -108,7 +112,7 @@ pub(super) struct Batch {
     resumed: VecDeque<usize>,
     /// The pairs that wait for each channel that is being created, or the failure to create it.
     absent: KeyedMap<ChannelName, Result<SmallVec<usize, 1>, Box<Problem>>>,
-    /// `None` unless there are several pairs, and a group.
+    /// `None` unless there are several pairs, and a group or a strict order.
     order: Option<Box<GroupOrder>>,
     /// The number of pairs without a result.
     open: usize,
@@ -129,13 +133,16 @@ impl Batch {
         let pairs = request.pairs.len();
         let has_groups = pairs > 1 && request.entries.iter().any(|entry| entry.group.is_some());
         Batch {
+            order: match pairs > 1 && client.is_own() {
+                true => Some(Box::new(GroupOrder::strict())),
+                false => has_groups.then(Box::default),
+            },
             client,
             request,
             states: (0..pairs).map(|_| State::Unsent).collect(),
             unstarted: 0..pairs,
             resumed: VecDeque::new(),
             absent: KeyedMap::new(hash_key),
-            order: has_groups.then(Box::default),
             open: pairs,
             is_delayed,
             backend_responses: None,
@@ -222,6 +229,10 @@ impl Batch {
         }
         let result = match failure.map_or(target, Err).and_then(|target| self.start(io, index, target, gathered)) {
             Ok(Started::Sent(publisher, append)) => {
+                if let Some(order) = self.order.as_mut().filter(|order| order.is_strict() || append.has_group) {
+                    let groups = append.pairs().filter_map(|pair| self.request.group(pair));
+                    order.on_sent(index, groups.cloned(), !append.followers.is_empty());
+                }
                 work += delivery_work(io, publisher.grant.channel());
                 for follower in &append.followers {
                     work += self.request.pair(*follower)?.1.payload.len();
@@ -304,7 +315,7 @@ impl Batch {
         check_wait(io.broker, &grant, wait)?;
         check_task_name(io.broker, &grant, meta.name.as_deref())?;
         let group = task_group(io, &grant, (entry.group.as_ref(), replaces), || principal.has_api_token())?;
-        if !self.is_single() && io.broker.accepts_multicast(&mut io.cx, grant.channel()) {
+        if !self.is_single() && !self.client.is_own() && io.broker.accepts_multicast(&mut io.cx, grant.channel()) {
             let entry_index = self.request.pairs.get(index).map_or(0, |pair| pair.entry);
             let has_strict_keys = self.request.wants_strict_keys;
             let message = Message { index: entry_index, entry, meta: meta.borrowed(), has_strict_keys };
@@ -324,11 +335,9 @@ impl Batch {
         let mut is_counted = false;
         if let Some(order) = self.order.as_mut() {
             is_counted = order.is_repeated(index);
-            if append.has_group {
+            if order.is_strict() || append.has_group {
                 let fits = fits_append(io, &grant, &self.client, &self.request, entry);
                 append.followers = order.take_followers(index, |pair| self.request.group(pair), fits);
-                let pairs = append.pairs().map(|pair| self.request.group(pair));
-                order.on_sent(index, pairs.flatten().cloned(), !append.followers.is_empty());
             }
         }
         let followers = append.followers.iter().filter_map(|pair| Some(self.request.pair(*pair)?.1));
@@ -378,7 +387,9 @@ impl Batch {
             // A job returns to a publisher only if it is in the queue, and a batch sends no requests that could get replies.
             other => debug_assert!(false, "{other:?} is not the result of {append:?}"),
         }
-        append.has_group && self.order.as_mut().is_some_and(|order| order.on_result(append.first))
+        self.order
+            .as_mut()
+            .is_some_and(|order| (order.is_strict() || append.has_group) && order.on_result(append.first))
     }
 
     /// Handles the broker's result for a part of a multicast.
@@ -422,8 +433,12 @@ impl Batch {
     /// Records the result of a pair.
     fn settle(&mut self, io: &mut Io, index: usize, result: Result<Receipt, Problem>) {
         let Some(((channel, entry), state)) = self.request.pair(index).zip(self.states.get_mut(index)) else { return };
-        if let Err(problem) = &result {
+        // A pair that is only held back is no refusal of its own.
+        if let Some(problem) = result.as_ref().err().filter(|problem| problem.status != StatusCode::FAILED_DEPENDENCY) {
             self.client.record_refusal(io, channel, problem);
+            if let Some(order) = &mut self.order {
+                order.end_line(index);
+            }
             if let Some((order, group)) = self.order.as_mut().zip(entry.group.as_ref()) {
                 order.on_failed(index, group, problem);
             }

@@ -33,6 +33,7 @@ mod namespace_edits;
 mod namespace_list;
 mod open_files;
 mod overdue_requests;
+mod own_batches;
 mod paused_publishers;
 mod peer_messages;
 mod pipelined;

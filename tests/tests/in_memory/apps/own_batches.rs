@@ -1,0 +1,76 @@
+//! The strict order of batches from the node's own client, on which the outbox's forwarder relies.
+
+use serde_json::{Value, json};
+use wrs_core::unstable::batch::OWN_CLIENT;
+
+use super::app::{API_TOKEN, App, STEP, body, request_text};
+
+fn start() -> App {
+    let namespaces = json!({
+        "room": {"pattern": "pub-sub", "allow": {"channels": "room:*", "may": "receive"}},
+        "log": {"pattern": "pub-sub", "history": {"size": 1000}},
+        "jobs": {"pattern": "work-queue", "queue": {"bytes": 4096}},
+    });
+    App::start(&namespaces, &["WRS_DATA_DIR=data"])
+}
+
+/// Each message has its data's first word as its key.
+fn message(channel: &str, data: &str) -> Value {
+    json!({"channels": [channel], "data": data, "key": data.split(' ').next()})
+}
+
+fn publish(app: &mut App, messages: &[Value]) -> Vec<Value> {
+    let (conn, text) = (app.node.open(OWN_CLIENT, false), json!({"messages": messages}).to_string());
+    app.node.write(conn, request_text("POST", "/messages", API_TOKEN, "", &text).as_bytes());
+    let response = (0..150).find_map(|_| {
+        app.node.advance(STEP);
+        app.node.response(conn)
+    });
+    serde_json::from_value(body(&response.unwrap())["data"].take()).unwrap()
+}
+
+fn statuses(results: &[Value]) -> Vec<u64> {
+    results.iter().map(|result| result["status"].as_u64().unwrap()).collect()
+}
+
+#[test]
+fn a_small_task_does_not_overtake_one_that_a_full_queue_has_refused() {
+    let mut app = start();
+    let large = |name| message("jobs:a", &format!("{name} {}", "x".repeat(2_500)));
+    let messages = [large("a"), large("b"), message("jobs:a", "c"), message("jobs:b", "d"), message("jobs:a", "e")];
+    let results = publish(&mut app, &messages);
+    assert_eq!(statuses(&results), [200, 503, 424, 200, 424]);
+    assert!(results[1]["code"] == "queue-full" && results[1]["detail"].is_string(), "{}", results[1]);
+
+    let ordinary = app.manage("POST", "/messages", &json!({"messages": messages}).to_string());
+    assert_eq!(statuses(ordinary.as_array().unwrap()), [200, 503, 200, 200, 200]);
+    assert_eq!(ordinary[1].get("detail"), None);
+}
+
+#[test]
+fn any_failure_ends_its_channel_and_no_other() {
+    let mut app = start();
+    let delayed = json!({"channels": ["log:a"], "data": "x", "delay": "1s"});
+    let messages = [message("log:a", "1"), delayed, message("log:a", "2"), message("log:b", "3")];
+    assert_eq!(statuses(&publish(&mut app, &messages)), [200, 409, 424, 200]);
+    assert_eq!(statuses(&publish(&mut app, &[message("none:a", "1"), message("none:a", "2")])), [404, 424]);
+}
+
+#[test]
+fn a_repeated_batch_adds_only_its_new_messages_in_order() {
+    let mut app = start();
+    let mut socket = app.socket("/channels/room:a/connect", &app.jwt("ada", &json!({})));
+    let numbers: Vec<String> = (0..100).map(|number| number.to_string()).collect();
+    let channels = ["room:a", "room:empty", "log:a", "jobs:a"];
+    let messages: Vec<Value> = numbers.iter().flat_map(|data| channels.map(|channel| message(channel, data))).collect();
+    for count in [120, 400] {
+        assert_eq!(statuses(&publish(&mut app, &messages[..count])), vec![200; count]);
+    }
+    assert_eq!(app.texts(&mut socket), numbers);
+    let history = app.manage("GET", "/channels/log:a/messages?limit=1000", "");
+    assert_eq!(Vec::from_iter(history.as_array().unwrap().iter().map(|kept| kept["data"].clone())), numbers);
+    assert_eq!(
+        publish(&mut app, &[message("jobs:a", "next")])[0]["cursor"].as_str().map(|at| at.ends_with("-101")),
+        Some(true)
+    );
+}
