@@ -40,6 +40,7 @@ pub(crate) fn grammar(command: Subcommand) -> Grammar {
         Subcommand::Schedules => crate::schedules::GRAMMAR,
         Subcommand::Backup => crate::backup::GRAMMAR,
         Subcommand::Restore => crate::restore::GRAMMAR,
+        Subcommand::Outbox => crate::outbox::GRAMMAR,
         Subcommand::Init => crate::init::GRAMMAR,
         Subcommand::TestServer => crate::test_server::GRAMMAR,
         Subcommand::Check => crate::settings::CHECK,

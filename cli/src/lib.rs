@@ -71,6 +71,7 @@ mod list;
 mod manual;
 mod node;
 mod operate;
+mod outbox;
 mod outgoing;
 mod pipeline;
 mod post;
@@ -116,6 +117,8 @@ pub use crate::advice::usage_message;
 pub use crate::happy_eyeballs::first_connected;
 #[doc(hidden)]
 pub use crate::http::call_awaiting_response;
+#[doc(hidden)]
+pub use crate::outbox::run_outbox;
 pub use crate::program::{command_line, name_program, program};
 #[doc(hidden)]
 pub use crate::restore::{RestoreRequest, run_restore};
@@ -124,6 +127,8 @@ pub use crate::roots::{trust_warnings, trusted_roots};
 pub use crate::stream::Stream;
 #[doc(hidden)]
 pub use crate::test_server::TestServerRequest;
+#[doc(hidden)]
+pub use crate::trust::{NameCheck, client_config};
 
 /// Runs a command to its end. `arguments` are those after its name. `config` selects the node unless they do.
 ///
@@ -209,6 +214,7 @@ async fn dispatch(
         }
         Subcommand::Backup => interrupt.unless(backup::run(arguments, config)).await,
         Subcommand::Restore => Err(Failure::usage("restore needs a server binary")),
+        Subcommand::Outbox => Err(Failure::usage("outbox needs a server binary")),
         _ => Err(Failure::usage("this command requires a newer client")),
     }
 }

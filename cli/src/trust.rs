@@ -1,11 +1,12 @@
-//! Verification of a node's TLS certificate.
+//! Verification of a node's TLS certificate. The server uses it for the database of its outbox too.
 
 use std::io;
 use std::sync::Arc;
 
 use futures_rustls::TlsConnector;
-use rustls::client::WebPkiServerVerifier;
+use rustls::CertificateError::{NotValidForName, NotValidForNameContext};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
@@ -32,23 +33,9 @@ impl Trust<'_> {
     /// # Errors
     /// [`Failure::Usage`] for a file that cannot be read or holds no certificate.
     pub(crate) fn connector(self) -> Result<TlsConnector, Failure> {
-        let provider = wrs_core::unstable::codec::tls::provider();
         let (roots, listed) = self.certificates()?;
-        let chain = match self {
-            Trust::Anyone => None,
-            Trust::Machine | Trust::File(_) => Some(
-                WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
-                    .build()
-                    .map_err(|error| Failure::refused(format!("no trusted certificates found: {error}; use --ca")))?,
-            ),
-        };
-        let verifier = Arc::new(Verifier { chain, listed, provider: provider.clone() });
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| Failure::refused(format!("TLS: {error}")))?
-            .dangerous()
-            .with_custom_certificate_verifier(verifier)
-            .with_no_client_auth();
+        let config = client_config((self != Trust::Anyone).then_some(roots), listed, NameCheck::UnlessListed)
+            .map_err(|why| Failure::refused(format!("{why}; use --ca")))?;
         Ok(TlsConnector::from(Arc::new(config)))
     }
 
@@ -79,6 +66,36 @@ impl Trust<'_> {
     }
 }
 
+/// When a certificate must be valid for the name that was dialed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NameCheck {
+    /// Its authority is enough.
+    Never,
+    /// Unless it is itself one of the listed certificates.
+    UnlessListed,
+    /// Even then.
+    Always,
+}
+
+/// Builds a configuration that accepts the certificates of `roots` and those in `listed`. Without roots, it accepts any.
+///
+/// # Errors
+/// `roots` is empty.
+pub fn client_config(
+    roots: Option<RootCertStore>,
+    listed: Vec<CertificateDer<'static>>,
+    names: NameCheck,
+) -> Result<ClientConfig, String> {
+    let provider = wrs_core::unstable::codec::tls::provider();
+    let chain =
+        roots.map(|roots| WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build());
+    let chain = chain.transpose().map_err(|error| format!("no trusted certificates found: {error}"))?;
+    let verifier = Arc::new(Verifier { chain, listed, names, provider: provider.clone() });
+    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let builder = builder.map_err(|error| format!("TLS: {error}"))?;
+    Ok(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
+}
+
 /// Verifies a node's certificate. In every mode, the node must prove that it holds the certificate's private key.
 #[derive(Debug)]
 struct Verifier {
@@ -87,6 +104,7 @@ struct Verifier {
     /// Certificates that are accepted without chain verification. `openssl req -x509` marks a self-signed certificate as a CA,
     /// and chain verification rejects a CA as the end entity.
     listed: Vec<CertificateDer<'static>>,
+    names: NameCheck,
     provider: Arc<CryptoProvider>,
 }
 
@@ -101,7 +119,18 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, rustls::Error> {
         match &self.chain {
             Some(chain) if !self.listed.iter().any(|listed| listed == end_entity) => {
-                chain.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+                match chain.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
+                    // The name is checked last, so the chain is valid.
+                    Err(rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }))
+                        if self.names == NameCheck::Never =>
+                    {
+                        Ok(ServerCertVerified::assertion())
+                    }
+                    verified => verified,
+                }
+            }
+            Some(_) if self.names == NameCheck::Always => {
+                verify_server_name(&end_entity.try_into()?, server_name).map(|()| ServerCertVerified::assertion())
             }
             Some(_) | None => Ok(ServerCertVerified::assertion()),
         }

@@ -16,7 +16,7 @@ pub use crate::peer_message::{PeerMessage, Ticket};
 use crate::settings::NodeAddress;
 use crate::shard::Shard;
 use crate::telemetry::event::LogEvent;
-pub use crate::telemetry::metrics::Usage;
+pub use crate::telemetry::metrics::{OutboxMetrics, Usage};
 pub use crate::transport::http2::{Http2Event, Http2Limits};
 pub use crate::transport::raw::Accepted;
 use crate::users::Reload;

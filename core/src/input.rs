@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::base::id::{ConnId, DialId, ShardId};
 use crate::peer_message::{PeerMessage, Ticket};
-use crate::telemetry::metrics::Usage;
+use crate::telemetry::metrics::{OutboxMetrics, Usage};
 use crate::webhook::{CallId, UrlResponse};
 
 /// Something that has happened.
@@ -95,6 +95,8 @@ pub enum Input<'a> {
         /// The resource usage of the process.
         usage: Usage,
     },
+    /// The state of the outbox, for `GET /metrics`. Always report it to the same shard.
+    Outbox(OutboxMetrics),
     /// A message from another shard of the node.
     Peer {
         /// The sending shard's id.

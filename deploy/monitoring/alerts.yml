@@ -142,6 +142,25 @@ groups:
         annotations:
           summary: "The engine keeps refusing the writes of {{ $labels.instance }} ({{ $labels.reason }})"
           action: "The event engine-error in that node's log has the engine's reply. Free its memory, start its missing replicas, or repair its snapshots."
+      - alert: WrsOutboxUnavailable
+        expr: wrs_outbox_connected == 0
+        for: 1m
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the outbox"
+          action: "The event outbox-unavailable in that node's log has the reason. Committed rows stay in the table until a node can forward them."
+      # Every node reports the same counts.
+      - alert: WrsOutboxLags
+        expr: max by (job) (wrs_outbox_oldest_seconds and wrs_outbox_connected == 1) > 60
+        for: 1m
+        annotations:
+          summary: "A row has waited in the outbox for over a minute"
+          action: "The table's column `lane` names the channels and groups that wait, and the event outbox-rows-waiting says why. Add the missing namespace, or make room in the queue."
+      - alert: WrsOutboxRefusesRows
+        expr: max by (job) (wrs_outbox_refused_rows and wrs_outbox_connected == 1) > 0
+        for: 1m
+        annotations:
+          summary: "Rows of the outbox were refused, and will not be published"
+          action: "Read the table's column `error`. Delete those rows, or correct them and set `error` to NULL."
       - alert: WrsFeedLags
         expr: min_over_time(wrs_feed_lag_messages[5m]) > 1000
         for: 1m

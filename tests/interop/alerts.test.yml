@@ -284,3 +284,23 @@ tests:
             exp_annotations:
               summary: "The engine keeps refusing the writes of alone (read_only)"
               action: "The event engine-error in that node's log has the engine's reply. Free its memory, start its missing replicas, or repair its snapshots."
+
+  - name: the outbox alerts once for all nodes, and ignores the last counts of one that has lost the database
+    interval: 1m
+    input_series:
+      - {series: 'wrs_outbox_connected{job="wrs",instance="a"}', values: 1x10}
+      - {series: 'wrs_outbox_oldest_seconds{job="wrs",instance="a"}', values: 0+60x5 0x4}
+      - {series: 'wrs_outbox_refused_rows{job="wrs",instance="a"}', values: 2x5 0x4}
+      - {series: 'wrs_outbox_connected{job="wrs",instance="b"}', values: 1x4 0x5}
+      - {series: 'wrs_outbox_oldest_seconds{job="wrs",instance="b"}', values: 0+60x4 240x5}
+      - {series: 'wrs_outbox_refused_rows{job="wrs",instance="b"}', values: 2x10}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertname=~"WrsOutbox.*",alertstate="firing"})
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="WrsOutboxLags"}', value: 1}
+          - {labels: '{alertname="WrsOutboxRefusesRows"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertname=~"WrsOutbox.*",alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="WrsOutboxUnavailable"}', value: 1}

@@ -23,7 +23,7 @@ pub enum Kind {
 }
 
 /// The size limit of a JSON document that contains messages. Escapes and Base64 make a payload longer.
-pub(crate) fn document_bytes_max(message_bytes_max: usize) -> usize {
+pub fn document_bytes_max(message_bytes_max: usize) -> usize {
     /// The room for the fields around a payload.
     const ENVELOPE_BYTES_MAX: usize = 16 << 10;
     message_bytes_max.saturating_mul(2).saturating_add(ENVELOPE_BYTES_MAX)

@@ -297,6 +297,16 @@ impl Options {
         self.config.engine.as_ref()
     }
 
+    /// Returns `WRS_OUTBOX`. The host checks the URL and forwards the rows.
+    pub fn outbox(&self) -> Option<&Secret> {
+        self.config.outbox.as_ref()
+    }
+
+    /// Returns `WRS_OUTBOX_TABLE`.
+    pub fn outbox_table(&self) -> &str {
+        &self.config.outbox_table
+    }
+
     /// Returns whether `WRS_AUTHORIZE_SECRET` is set. The host must then perform the requests for which
     /// [`CallId::is_authorization`](crate::host::CallId::is_authorization) holds.
     pub fn has_authorize_secret(&self) -> bool {

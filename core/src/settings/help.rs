@@ -38,7 +38,7 @@ pub fn help_of(program: &str) -> String {
     for (index, (flag, meaning)) in COMMON_FLAGS.into_iter().enumerate() {
         help_row(&mut out, (index == 0).then_some("flags:"), flag, meaning);
     }
-    out + &format!("\nTo get started, run \"{program} init\". COMMAND --help describes a command.")
+    out + &format!("To get started, run \"{program} init\". COMMAND --help describes a command.")
 }
 
 /// Appends a command or flag. One with a heading starts a new group.

@@ -544,6 +544,18 @@ const WEB: &[Variable] = &[
     .shape(LIST),
     secret_file!("WRS_ENGINE"),
     value(
+        "WRS_OUTBOX",
+        "URL",
+        "none",
+        "The postgres:// URL of a database with an outbox table. The server publishes the table's rows and deletes them.",
+        |d, t| put(&mut d.config.outbox, Ok(Some(super::Secret::new(t)))),
+    )
+    .secret(),
+    secret_file!("WRS_OUTBOX"),
+    value("WRS_OUTBOX_TABLE", "NAME", "wrs_outbox", "The outbox table, as NAME or SCHEMA.NAME. Case matters.", |d, t| {
+        put(&mut d.config.outbox_table, Ok(t.to_owned()))
+    }),
+    value(
         "WRS_LISTEN",
         "URLS",
         "none",

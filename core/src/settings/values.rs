@@ -159,6 +159,10 @@ pub(crate) struct Config {
     pub(crate) bridge: Option<BridgeSettings>,
     /// `WRS_ENGINE`, whose URLs are those of a bridge to Redis.
     pub(crate) engine: Option<BridgeSettings>,
+    /// `WRS_OUTBOX`. The host checks it.
+    pub(crate) outbox: Option<Secret>,
+    /// `WRS_OUTBOX_TABLE`. The host checks it.
+    pub(crate) outbox_table: String,
     /// `WRS_HOOKS_PROXY`.
     pub(crate) hooks_proxy: Option<Proxy>,
     /// `WRS_HOOKS_NO_PROXY`.
@@ -272,6 +276,8 @@ impl Default for Config {
             schedules: ScheduleSource::default(),
             bridge: None,
             engine: None,
+            outbox: None,
+            outbox_table: "wrs_outbox".to_owned(),
             hooks_proxy: None,
             hooks_no_proxy: Vec::new(),
             pusher_client_events: true,

@@ -13,6 +13,7 @@ use crate::process::failure::Failure;
 use crate::process::log::Log;
 use crate::server::signals::SignalHandler;
 use crate::server::start::Node;
+use crate::services::outbox;
 use crate::shard::mesh::Mesh;
 
 /// Prepares a node with all of its options. Returns it with the function that creates each shard's state machine.
@@ -20,11 +21,12 @@ use crate::shard::mesh::Mesh;
 /// # Errors
 /// Those of [`Node::prepare`], [`Node::with_authorize`] and [`Node::with_listeners`].
 pub fn prepare_node(
-    config: Config,
+    mut config: Config,
     options: &Options,
     warnings: &[String],
     log: Log,
 ) -> Result<(Node, impl Fn(ShardId, Boot) -> Shard + Clone + Send + use<>), Failure> {
+    outbox::provide_token(&mut config, options).map_err(Failure::cannot("cannot create a token for WRS_OUTBOX"))?;
     // The limit applies to the whole node, so all shards share one count.
     let memory = ClientMemory::new(options.client_memory(&config));
     let node = Node::prepare_for(options, config, warnings, log)?
@@ -38,8 +40,8 @@ pub fn prepare_node(
     Ok((node, make_shard))
 }
 
-/// Starts the threads for JWT keys, the bridge and the engine, and returns the handler for the node's signals. Call it
-/// once, before the shards start.
+/// Starts the threads for JWT keys, the bridge, the engine and the outbox, and returns the handler for the node's signals.
+/// Call it once, before the shards start.
 ///
 /// # Errors
 /// A thread cannot be started.
@@ -50,5 +52,7 @@ pub fn start_services(node: &Node, mesh: &Mesh, options: &Options) -> Result<Sig
     mesh.start_bridge(config, options, node.log.clone())
         .map_err(Failure::cannot("cannot start the bridge's thread"))?;
     mesh.start_engine(options, node.log.clone()).map_err(Failure::cannot("cannot start the thread for WRS_ENGINE"))?;
+    mesh.start_outbox(config, options, node.log.clone())
+        .map_err(Failure::cannot("cannot start the thread for WRS_OUTBOX"))?;
     Ok(SignalHandler::new(config.clone(), mesh.clone(), node.log.clone()))
 }

@@ -30,6 +30,7 @@ use crate::server::test_server::TestServer;
 use crate::services::disk::Directory;
 use crate::services::engine;
 use crate::services::http_client::WebhookSender;
+use crate::services::outbox;
 use crate::services::reload::read_file;
 use crate::services::storage::{capacity_warning, check_migration};
 use crate::services::usage::Meter;
@@ -60,6 +61,9 @@ pub fn main_with_options(
         Ok((Parsed { command, config, warnings }, mut options)) => match command {
             Command::Client(Subcommand::Restore, arguments) => {
                 return wrs_client::run_restore(&arguments, &config, crate::services::restore::restore);
+            }
+            Command::Client(Subcommand::Outbox, arguments) => {
+                return wrs_client::run_outbox(&arguments, &options, outbox::schema);
             }
             Command::Client(Subcommand::TestServer, arguments) => match TestServerRequest::parse(&arguments) {
                 Ok(request) => run_test_server(&request, &host, serve),
@@ -110,7 +114,8 @@ fn with_errors_in_files(mut errors: ErrorList, config: &Config, options: &Option
 /// Loads the namespaces and keys into `options`. Returns `warnings` with those that it adds.
 fn prepare_options(config: &Config, options: &mut Options, mut warnings: Vec<String>) -> Result<Vec<String>, Failure> {
     let mut errors = ErrorList::default();
-    let prepared = errors.check(access::prepare(options, config, read_file));
+    let outbox = errors.check(outbox::check_settings(options).map_err(|why| explain(options, &why)));
+    let prepared = outbox.and(errors.check(access::prepare(options, config, read_file)));
     warnings.extend(prepared.ok_or_else(|| with_errors_in_files(errors, config, options))?);
     let capacity = config.data_dir.as_deref().and_then(|path| capacity_warning(path, options.storage_max()));
     warnings.extend(capacity.map(|warning| explain(options, &warning)));
@@ -148,12 +153,17 @@ fn print_check(config: &Config, mut options: Options, warnings: Vec<String>) -> 
         print_line(&format!("The engine is suitable for shared channels: {}", findings.primaries.join(", ")))?;
         warnings.extend(findings.warnings.iter().map(|warning| explain(&options, &format!("WRS_ENGINE: {warning}"))));
     }
+    let outbox = outbox::check(&options);
+    if let Ok(Some(table)) = &outbox {
+        print_line(&format!("The outbox table {table} is usable."))?;
+    }
     let program = wrs_client::program();
     let mut lines = warnings.iter();
     lines
         .try_for_each(|warning| writeln!(io::stderr(), "{program}: warning: {warning}"))
         .map_err(Failure::cannot("cannot write to standard error"))?;
-    engine.map(drop).map_err(Failure::cannot(explain(&options, "WRS_ENGINE is not usable")))
+    engine.map(drop).map_err(Failure::cannot(explain(&options, "WRS_ENGINE is not usable")))?;
+    outbox.map(drop).map_err(Failure::cannot(explain(&options, "WRS_OUTBOX is not usable")))
 }
 
 /// Prints the result of a command. It may block, because the process has nothing else to do.
@@ -173,6 +183,7 @@ fn serve_and_flush(
     let log = Log::with_stream(Arc::new(config.clone()), log_stream)
         .map_err(Failure::cannot("cannot start the logging thread"))?;
     let served = serve(config, options, warnings, log.clone());
+    outbox::stop();
     log.flush();
     served.map_err(|failure| failure.map_why(|why| explain(options, why)))
 }

@@ -1,4 +1,4 @@
-//! Background threads for blocking work: dialing, DNS, disk, durable storage, HTTP requests, the bridge and process metrics.
+//! Background threads for blocking work: dialing, DNS, disk, durable storage, HTTP requests, the bridge, the outbox and process metrics.
 //!
 //! A shard never waits for a result. It arrives later in the shard's inbox, usually as a
 //! [`Completion`](completion::Completion).
@@ -9,6 +9,7 @@ pub mod dialer;
 pub mod disk;
 pub(crate) mod engine;
 pub(crate) mod http_client;
+pub(crate) mod outbox;
 pub(crate) mod reload;
 pub(crate) mod restore;
 pub mod storage;

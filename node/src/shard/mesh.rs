@@ -13,13 +13,16 @@ use wrs_core::access::Reload;
 use wrs_core::config::{Config, Options};
 use wrs_core::host::PeerMessage;
 use wrs_core::id::ShardId;
+use wrs_core::input::Input;
+use wrs_core::unstable::batch::OWN_CLIENT;
 use wrs_core::wire::backlog::Held;
 
 use crate::process::log::Log;
 use crate::services::bridge::BridgeThread;
 use crate::services::bridge::driver::Sink;
-use crate::services::completion::Notifier;
+use crate::services::completion::{Completion, Notifier};
 use crate::services::engine::EngineThread;
+use crate::services::outbox;
 use crate::services::reload::Reloader;
 use crate::shard::balance::Load;
 use crate::shard::envelope::Envelope;
@@ -146,6 +149,19 @@ impl Mesh {
         let thread = EngineThread::start(settings, u16::try_from(self.0.len()).unwrap_or(u16::MAX), log, self.sink())?;
         self.3.get_or_init(|| Arc::new(thread));
         Ok(())
+    }
+
+    /// Starts the forwarder of `WRS_OUTBOX`, if it is set. It is a client of the last shard, because the first also runs the cluster.
+    pub(crate) fn start_outbox(&self, config: &Config, options: &Options, log: Log) -> io::Result<()> {
+        let Some((for_sockets, for_metrics)) = self.0.last().cloned().zip(self.0.last().cloned()) else {
+            return Ok(());
+        };
+        let node = outbox::Node {
+            adopt: Box::new(move |socket| for_sockets.send(Envelope::Connection(socket, (OWN_CLIENT, 0).into()))),
+            report: Box::new(move |metrics| for_metrics.send(Envelope::News(Completion::Fact(Input::Outbox(metrics))))),
+            log,
+        };
+        outbox::start(config, options, node)
     }
 
     fn sink(&self) -> Sink {

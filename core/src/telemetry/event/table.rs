@@ -253,6 +253,22 @@ events! {
     Warn "feed-exceeds-engine" FeedExceedsEngine { channel: String, bytes: u64, maxmemory: u64 }
     /// This node cannot apply the shared feed or the webhooks of a channel. While it owns them, they wait.
     Warn "definition-blocked" DefinitionBlocked { channel: String, reason: String }
+    /// The node has connected to the database of `WRS_OUTBOX`, and can use its tables.
+    Info "outbox-connected" OutboxConnected
+    /// The node cannot use the outbox, for another reason than the last time.
+    Warn "outbox-unavailable" OutboxUnavailable { reason: String }
+    /// This node now forwards the outbox.
+    Info "outbox-lease-acquired" OutboxLeaseAcquired
+    /// This node no longer forwards the outbox.
+    Info "outbox-lease-ended" OutboxLeaseEnded { reason: String }
+    /// Rows were refused for good, the last one on this channel.
+    Warn "outbox-rows-refused" OutboxRowsRefused { count: u64, channel: String, reason: String }
+    /// New rows could not be published for now, the last one on this channel.
+    Warn "outbox-rows-waiting" OutboxRowsWaiting { count: u64, channel: String, reason: String }
+    /// Rows are published again although their channel cannot tell whether it has them, so they may be repeated.
+    Warn "outbox-outcome-unknown" OutboxOutcomeUnknown { count: u64, channel: String, reason: String }
+    /// Rows had options that mean nothing.
+    Warn "outbox-options-ignored" OutboxOptionsIgnored { reason: String }
     /// This node, or one of its threads, did not run for `ms` milliseconds.
     Warn "node-stalled" NodeStalled { ms: u64 }
     /// A node has not said whether some channels are in use, so unused channels stay until it does.

@@ -4,6 +4,7 @@
 //! `GET /metrics` merges all of them. A label never contains text from a client, apart from the names of a limited number of queues
 //! and feeds.
 
+mod outbox;
 mod queues;
 mod table;
 mod usage;
@@ -13,6 +14,7 @@ use std::fmt::{Display, Write};
 use crate::base::boxed_map::BoxedMap;
 use crate::model::pattern::Routing;
 
+pub use outbox::OutboxMetrics;
 pub(crate) use queues::QueueMetrics;
 pub(crate) use table::Limit;
 use table::{COUNTERS, GAUGES, LIMITS, Series};
@@ -66,6 +68,8 @@ pub struct Metrics {
     queues: Vec<QueueMetrics>,
     /// The host reports it once for all shards.
     usage: Option<Usage>,
+    /// The host reports it to one shard.
+    outbox: Option<OutboxMetrics>,
 }
 
 impl Default for Metrics {
@@ -82,6 +86,7 @@ impl Default for Metrics {
             feeds: BoxedMap::new(),
             queues: Vec::new(),
             usage: None,
+            outbox: None,
         }
     }
 }
@@ -112,6 +117,10 @@ impl Metrics {
 
     pub(crate) fn set_queues(&mut self, queues: Vec<QueueMetrics>) {
         self.queues = queues;
+    }
+
+    pub(crate) fn set_outbox(&mut self, outbox: OutboxMetrics) {
+        self.outbox = Some(outbox);
     }
 
     /// The value of a counter.
@@ -209,6 +218,7 @@ impl Metrics {
         }
         self.queues.extend_from_slice(&other.queues);
         self.usage = self.usage.or(other.usage);
+        self.outbox = self.outbox.or(other.outbox);
     }
 
     /// Appends the metrics in the Prometheus text format ([`CONTENT_TYPE`]).
@@ -239,6 +249,7 @@ impl Metrics {
             }
         }
         queues::write(&self.queues, &mut text);
+        outbox::write(self.outbox, &mut text);
         if let Some(usage) = &self.usage {
             usage.write(&mut text);
         }

@@ -15,6 +15,7 @@ use wrs_core::host::{Accepted, Http2Limits, Machine, perform};
 use wrs_core::id::ConnId;
 use wrs_core::input::Input;
 use wrs_core::time::Time;
+use wrs_core::unstable::batch::OWN_CLIENT;
 use wrs_core::unstable::codec::tls::TlsError;
 use wrs_core::unstable::time::earlier;
 use wrs_core::wire::line::{Incoming, Line};
@@ -188,6 +189,13 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     fn handle_envelope(&mut self, now: Time, envelope: Envelope) {
         match envelope {
             Envelope::Peer(peer, message) => self.handle(now, Input::Peer { peer, message }),
+            // This socket never leaves the process, so it has no TLS.
+            Envelope::Connection(socket, from) if from.ip() == OWN_CLIENT => {
+                let conn = self.host.reserve();
+                if self.adopt(conn, socket, Ok(Line::plain()), false) {
+                    self.handle(now, Input::Opened { conn, from: OWN_CLIENT });
+                }
+            }
             Envelope::Connection(socket, from) => {
                 let conn = self.host.conns.reserve();
                 self.open_client(now, conn, socket, Input::Opened { conn, from: from.ip() });

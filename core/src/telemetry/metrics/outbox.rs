@@ -1,0 +1,48 @@
+//! The metrics of the outbox, which the host forwards.
+
+use std::time::Duration;
+
+use super::Exposition;
+
+/// The state of the outbox, as the host last saw it.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct OutboxMetrics {
+    /// Whether the node can use the outbox.
+    pub is_connected: bool,
+    /// Whether this node is the one that forwards it.
+    pub is_forwarding: bool,
+    /// The rows that have yet to be published.
+    pub backlog: u64,
+    /// Those of them whose channel or group accepts nothing for now.
+    pub waiting: u64,
+    /// The age of the backlog's oldest row.
+    pub oldest: Duration,
+    /// The rows that were refused for good.
+    pub refused: u64,
+    /// The rows that this node has published since its start.
+    pub published: u64,
+}
+
+/// The name, the type, the help text and the value of a metric.
+type Family = (&'static str, &'static str, &'static str, fn(OutboxMetrics) -> u64);
+
+#[rustfmt::skip]
+const FAMILIES: [Family; 7] = [
+    ("wrs_outbox_connected", "gauge", "1 while the node can use the outbox (WRS_OUTBOX).", |outbox| outbox.is_connected.into()),
+    ("wrs_outbox_forwarding", "gauge", "1 on the node that forwards the outbox.", |outbox| outbox.is_forwarding.into()),
+    ("wrs_outbox_backlog_rows", "gauge", "Rows of the outbox that have yet to be published.", |outbox| outbox.backlog),
+    ("wrs_outbox_waiting_rows", "gauge", "Rows of the backlog that wait for their channel or group.", |outbox| outbox.waiting),
+    ("wrs_outbox_oldest_seconds", "gauge", "The age of the oldest row of the backlog.", |outbox| outbox.oldest.as_secs()),
+    ("wrs_outbox_refused_rows", "gauge", "Rows that stay in the outbox with an error.", |outbox| outbox.refused),
+    ("wrs_outbox_published_total", "counter", "Rows of the outbox that this node has published.", |outbox| outbox.published),
+];
+
+/// A node without an outbox has no samples.
+pub(super) fn write(outbox: Option<OutboxMetrics>, text: &mut Exposition) {
+    for (name, kind, help, value) in FAMILIES {
+        text.family(name, kind, help);
+        if let Some(outbox) = outbox {
+            text.sample(name, "", value(outbox));
+        }
+    }
+}

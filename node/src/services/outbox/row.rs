@@ -1,0 +1,128 @@
+//! A row of the outbox, and the message of `POST /messages` that it stands for. This module does no I/O.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+use wrs_core::unstable::duration;
+use wrs_core::unstable::text::is_same_name;
+
+/// The lane of the rows that have not been tried yet.
+pub(super) const NEW: &str = "";
+/// The lane of the rows that were refused for good.
+pub(super) const REFUSED: &str = "error";
+/// What the names of all other lanes start with. They sort after the two above.
+pub(super) const WAIT: &str = "wait";
+
+/// The longest channel that a batch accepts. A lane's name must also fit into an index.
+pub(super) const CHANNEL_BYTES_MAX: usize = 1 << 10;
+pub(super) const OPTIONS_BYTES_MAX: usize = 4 << 10;
+/// No valid group is longer.
+const GROUP_BYTES_MAX: usize = 256;
+
+/// A place in the table's index: a lane and an id.
+pub(super) type Position = (String, i64);
+
+/// One version of a row. The key keeps a statement from hitting another row that has got the same place since, as after a failover.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(super) struct RowRef {
+    pub(super) ctid: String,
+    pub(super) key: String,
+}
+
+/// A row as it was read. Its ages are by the database's clock.
+#[derive(Clone, Default, Debug)]
+pub(super) struct Row {
+    pub(super) at: RowRef,
+    pub(super) lane: String,
+    pub(super) id: i64,
+    /// A text that exceeds its limit is cut off after it, like `options`.
+    pub(super) channel: String,
+    /// `None` if it is too large to be read.
+    pub(super) data: Option<String>,
+    pub(super) options: Option<String>,
+    /// The time since the insert. It is known only for a row with options.
+    pub(super) age: Duration,
+    /// The time since an attempt whose outcome is unknown.
+    pub(super) sent: Option<Duration>,
+}
+
+/// How an attempt guards against a duplicate. Each `outcome-unknown` leads to the next variant.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Guard {
+    /// With its key, and the age of the earlier attempt when the row was read.
+    Resent(Duration),
+    Key,
+    Nothing,
+}
+
+/// The message of a row. The node checks its options, so this reads only those that it must change or know.
+#[derive(Debug)]
+pub(super) struct Message {
+    /// The JSON object without its closing brace, and without the fields that differ between attempts.
+    start: String,
+    /// As JSON.
+    key: String,
+    /// What remained of the delay when the row was read.
+    delay: Option<Duration>,
+    pub(super) group: Option<String>,
+}
+
+pub(super) fn too_large() -> String {
+    "413 too-large: The row exceeds the size limit of a message (WRS_MAX_MESSAGE_SIZE).".to_owned()
+}
+
+impl Message {
+    /// Takes the row's data. An error is the text for the row's column `error`.
+    pub(super) fn take(row: &mut Row) -> Result<Self, String> {
+        let malformed = |why: &str| format!("400 malformed: {why}");
+        let (data, options) = (row.data.take().ok_or_else(too_large)?, row.options.as_deref().unwrap_or("null"));
+        if row.channel.len() > CHANNEL_BYTES_MAX {
+            return Err("400 bad-name: The channel's name is too long.".to_owned());
+        }
+        if options.len() > OPTIONS_BYTES_MAX {
+            return Err(format!("413 too-large: The options exceed {OPTIONS_BYTES_MAX} bytes."));
+        }
+        let options: Option<BTreeMap<String, &RawValue>> =
+            serde_json::from_str(options).map_err(|_| malformed("The options must be a JSON object."))?;
+        let mut start = format!(r#"{{"channels":[{}],"data":{}"#, json!(row.channel), Value::String(data));
+        let (mut key, mut delay, mut group) = (None, None, None);
+        for (name, value) in options.iter().flatten().map(|(name, value)| (name, value.get())) {
+            let is = |field| is_same_name(name, field);
+            if let Some(field) = ["channel", "channels", "data", "resent"].into_iter().find(|field| is(field)) {
+                return Err(malformed(&format!("The options must not have the field \"{field}\".")));
+            } else if is("group") && value != "null" && value.len() <= GROUP_BYTES_MAX {
+                group = Some(value.trim_matches('"').to_owned());
+            } else if is("key") && key.is_none() {
+                key = (value != "null").then(|| value.to_owned());
+                continue;
+            } else if is("delay")
+                && delay.is_none()
+                && let Ok(millis @ 1..) = duration::millis(value)
+            {
+                delay = Some(Duration::from_millis(millis).saturating_sub(row.age));
+                continue;
+            }
+            start += &format!(",{}:{value}", json!(name));
+        }
+        Ok(Message { start, key: key.unwrap_or_else(|| format!("\"{}\"", row.at.key)), delay, group })
+    }
+
+    /// Appends the JSON object. `elapsed` is the time since the row was read.
+    pub(super) fn write(&self, body: &mut String, guard: Guard, elapsed: Duration) {
+        *body += &self.start;
+        if guard != Guard::Nothing {
+            *body += ",\"key\":";
+            *body += &self.key;
+        }
+        if let Guard::Resent(age) = guard {
+            *body += &format!(",\"resent\":{}", (age + elapsed).as_millis());
+        }
+        // A delay that has passed stays a delay, so that a channel that is no queue refuses the row however late it is read.
+        if let Some(delay) = self.delay {
+            *body += &format!(",\"delay\":\"{}ms\"", delay.saturating_sub(elapsed).as_millis() + 1);
+        }
+        body.push('}');
+    }
+}
