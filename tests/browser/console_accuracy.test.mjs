@@ -287,4 +287,23 @@ describe('the accuracy of the console', { skip: withoutChromium }, () => {
     await soon(lines, SETUP === 'relays' ? ['after', 'before'] : ['after', 'Messages may have been missed', 'before']);
     await soon(level, 'info');
   });
+
+  test('the overview has a line for the outbox only if the node has one', async (t) => {
+    const { page } = await openConsole(t, 'overview');
+    const line = page.locator('p.outbox');
+    await line.waitFor({ state: 'attached' });
+    assert.equal(await line.isVisible(), false);
+    let metrics = {};
+    await page.route('**/metrics', (route) => route.fulfill({ body: Object.entries(metrics).map(([name, value]) => `wrs_outbox_${name} ${value}\n`).join('') }));
+    for (const [values, className, text] of [
+      [{ connected: 1 }, 'outbox hint', 'Outbox: 0 rows to publish. Refused: 0.'],
+      [{ connected: 1, backlog_rows: 1200, waiting_rows: 7, oldest_seconds: 120, refused_rows: 1 }, 'outbox notice warn',
+        'Outbox: 1,200 rows to publish, the oldest for 2 min. Waiting for a channel or group: 7. Refused: 1.'],
+      [{ connected: 0, backlog_rows: 3 }, 'outbox notice', 'Outbox: this node cannot use the database. The event outbox-unavailable in its log has the reason.'],
+    ]) {
+      metrics = values;
+      await soon(() => line.textContent(), text);
+      assert.deepEqual([await line.isVisible(), await line.getAttribute('class')], [true, className]);
+    }
+  });
 });
