@@ -33,7 +33,9 @@ const NAME_BYTES_MAX: usize = 57;
 /// The table is usually empty, so its statistics say nothing about a backlog. These settings leave the planner only the index.
 const USE_INDEX: &str = "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off; SET LOCAL jit = off;";
 /// The database's default may be a stricter isolation. A statement that waits for a lock must end before its connection is dropped.
+/// Row-level security would hide rows silently, and this setting makes it an error.
 const FOR_ALL: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '5s'; \
+                       SET LOCAL row_security = off; \
                        SET LOCAL enable_sort = off; SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off;";
 /// The lease's columns that [`read_counts`] reads.
 const COUNTS: &str = "l.backlog, l.waiting, l.refused, date_part('epoch', clock_timestamp() - l.oldest)";

@@ -29,6 +29,8 @@ const POLL_MAX: Duration = Duration::from_millis(250);
 const TICK: Duration = Duration::from_secs(1);
 const RECONNECT_MIN: Duration = Duration::from_millis(250);
 const RECONNECT_MAX: Duration = Duration::from_secs(4);
+/// After a connection has failed in use, the next must last this long to count. A statement that keeps failing is then logged once.
+const TRIAL: Duration = Duration::from_secs(3);
 /// A survey is followed by a pause of this many times its length, so that its cost does not depend on the backlog.
 const SURVEY_FACTOR: u32 = 30;
 const SURVEY_PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -55,6 +57,8 @@ pub(super) struct Forwarder {
     metrics: OutboxMetrics,
     /// Published rows. They outlast a connection, so that an outage of the database repeats none, however long it is.
     undeleted: Vec<RowRef>,
+    /// When the current connection starts to count, if it does not yet.
+    trial_end: Option<Instant>,
     notes: Notes,
     /// Until when each kind of note is not logged.
     quiet_until: [Instant; 4],
@@ -153,6 +157,7 @@ impl Forwarder {
             body_bytes_max: document_bytes_max(config.message_bytes_max),
             metrics: OutboxMetrics::default(),
             undeleted: Vec::new(),
+            trial_end: None,
             notes: Notes::default(),
             quiet_until: [Instant::now(); 4],
         }
@@ -160,18 +165,16 @@ impl Forwarder {
 
     /// Runs until the process ends.
     pub(super) async fn run(mut self, server: &Server, tables: &Tables, holder: &str) {
-        let (mut logged, mut pause) = (None, RECONNECT_MIN);
+        let (mut logged, mut pause, mut trial) = (None, RECONNECT_MIN, Duration::ZERO);
         loop {
-            let reason = match Database::connect(server, tables, holder).await {
-                Ok(database) => {
-                    (logged, pause, self.metrics.is_connected) = (None, RECONNECT_MIN, true);
-                    self.node.log.write(Event::OutboxConnected);
-                    let Err(reason) = self.stand_by(&database).await;
-                    reason
-                }
-                Err(reason) => reason,
-            };
-            self.metrics.is_connected = false;
+            let connected = Database::connect(server, tables, holder).await;
+            self.trial_end = Some(Instant::now() + trial);
+            trial = if connected.is_ok() { TRIAL } else { Duration::ZERO };
+            let Err(reason) = async { self.stand_by(&connected?).await }.await;
+            if self.metrics.is_connected {
+                (logged, pause) = (None, RECONNECT_MIN);
+            }
+            (self.trial_end, self.metrics.is_connected) = (None, false);
             self.report();
             if logged.replace(reason.clone()).as_ref() != Some(&reason) {
                 self.node.log.write(Event::OutboxUnavailable { reason });
@@ -318,6 +321,10 @@ impl Forwarder {
 
     /// Passes the metrics to the node, and logs the notes.
     fn report(&mut self) {
+        if self.trial_end.take_if(|end| *end <= Instant::now()).is_some() {
+            self.metrics.is_connected = true;
+            self.node.log.write(Event::OutboxConnected);
+        }
         (self.node.report)(self.metrics);
         let Notes { refused, waiting, unknown, warning } = &mut self.notes;
         let kinds: [(_, fn(Note) -> Event); 4] = [
