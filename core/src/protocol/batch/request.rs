@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 use super::gathered::{Gathered, Message};
 use super::order::GroupOrder;
 use super::{ID, new_tag};
-use crate::api::batch::{BatchEntry, BatchRequest, Receipt};
+use crate::api::batch::{BatchEntry, BatchRequest, OWN_CLIENT, Receipt};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::api::{RETRY_AFTER, check_reply, is_guarded};
@@ -86,6 +86,10 @@ pub(super) struct Client {
 }
 
 impl Client {
+    pub(super) fn is_own(&self) -> bool {
+        self.from == OWN_CLIENT
+    }
+
     fn record_refusal(&self, io: &mut Io, channel: &str, problem: &Problem) {
         let user = self.principal.identity().map(|identity| identity.user().clone());
         io.services.refusals.set_caller(self.conn, Caller { from: Some(self.from), user, channel: None });
@@ -105,7 +109,7 @@ pub(super) struct Batch {
     resumed: VecDeque<usize>,
     /// The pairs that wait for each channel that is being created, or the failure to create it.
     absent: KeyedMap<ChannelName, Result<SmallVec<usize, 1>, Box<Problem>>>,
-    /// `None` unless there are several pairs, and a group.
+    /// `None` unless there are several pairs, and a group or a strict order.
     order: Option<Box<GroupOrder>>,
     /// The number of pairs without a result.
     open: usize,
@@ -126,13 +130,16 @@ impl Batch {
         let pairs = request.pairs.len();
         let has_groups = pairs > 1 && request.entries.iter().any(|entry| entry.message.options.group().is_some());
         Batch {
+            order: match pairs > 1 && client.is_own() {
+                true => Some(Box::new(GroupOrder::strict())),
+                false => has_groups.then(Box::default),
+            },
             client,
             request,
             states: (0..pairs).map(|_| State::Unsent).collect(),
             unstarted: 0..pairs,
             resumed: VecDeque::new(),
             absent: KeyedMap::new(hash_key),
-            order: has_groups.then(Box::default),
             open: pairs,
             is_delayed,
             backend_responses: None,
@@ -212,6 +219,10 @@ impl Batch {
         }
         let result = match failure.map_or(target, Err).and_then(|target| self.start(io, index, target, gathered)) {
             Ok(Started::Sent(publisher, append)) => {
+                if let Some(order) = self.order.as_mut().filter(|order| order.is_strict() || append.has_group) {
+                    let groups = append.pairs().filter_map(|pair| self.request.group(pair));
+                    order.on_sent(index, groups.cloned(), !append.followers.is_empty());
+                }
                 work += delivery_work(io, publisher.grant.channel());
                 for follower in &append.followers {
                     work += self.request.pair(*follower)?.1.message.payload.len();
@@ -292,7 +303,7 @@ impl Batch {
             }
             Access::Create(name) => return Ok(Started::Absent(name)),
         };
-        if !self.is_single() && io.broker.accepts_multicast(&mut io.cx, grant.channel()) {
+        if !self.is_single() && !self.client.is_own() && io.broker.accepts_multicast(&mut io.cx, grant.channel()) {
             let entry_index = self.request.pairs.get(index).map_or(0, |pair| pair.entry);
             gathered.add(io, index, (&grant, *from), Message { index: entry_index, message, has_strict_keys })?;
             return Ok(Started::Gathered(grant.channel()));
@@ -308,11 +319,9 @@ impl Batch {
 
         if let Some(order) = self.order.as_mut() {
             publish.is_repeated = order.is_repeated(index);
-            if append.has_group {
+            if order.is_strict() || append.has_group {
                 let fits = fits_append(io, &grant, &self.client, &self.request, entry);
                 append.followers = order.take_followers(index, |pair| self.request.group(pair), fits);
-                let pairs = append.pairs().map(|pair| self.request.group(pair));
-                order.on_sent(index, pairs.flatten().cloned(), !append.followers.is_empty());
             }
         }
         let publisher = Publisher { tag: new_tag(io), grant, conn: *conn, from: *from };
@@ -343,7 +352,9 @@ impl Batch {
             // A job returns to a publisher only if it is in the queue, and a batch sends no requests that could get replies.
             other => debug_assert!(false, "{other:?} is not the result of {append:?}"),
         }
-        append.has_group && self.order.as_mut().is_some_and(|order| order.on_result(append.first))
+        self.order
+            .as_mut()
+            .is_some_and(|order| (order.is_strict() || append.has_group) && order.on_result(append.first))
     }
 
     /// Handles the broker's result for a part of a multicast.
@@ -392,8 +403,12 @@ impl Batch {
         let Some(((channel, entry), state)) = self.request.pair(index).zip(self.states.get_mut(index)) else {
             return debug_assert!(false, "the batch has no pair {index}");
         };
-        if let Err(problem) = &result {
+        // A pair that is only held back is no refusal of its own.
+        if let Some(problem) = result.as_ref().err().filter(|problem| problem.status != StatusCode::FAILED_DEPENDENCY) {
             self.client.record_refusal(io, channel, problem);
+            if let Some(order) = &mut self.order {
+                order.end_line(index);
+            }
             if let Some((order, group)) = self.order.as_mut().zip(entry.message.options.group()) {
                 order.on_failed(index, group, problem);
             }
