@@ -185,8 +185,9 @@ def test_a_row_is_refused_like_a_post_and_holds_up_nothing(db: Database, wrs: De
         (channel, "", {"user": ["ada"]}),
     ]
     if wrs.has_queues:
-        times: list[dict[str, object]] = [{"delay": "soon"}, {"delay": 5}, {"delay": "400d"}, {"at": "tomorrow"}, {"delay": "1s", "at": "2020-01-01T00:00:00Z"}]
-        refused += [(unique("jobs"), "", options) for options in [*times, {"replace": True}, {"group": "a b"}]]
+        of_tasks: list[dict[str, object]] = [{"delay": "soon"}, {"delay": 5}, {"delay": "400d"}, {"at": "tomorrow"}, {"delay": "1s", "at": "2020-01-01T00:00:00Z"}]
+        of_tasks += [{"replace": True}, {"group": "a b"}]
+        refused += [(unique("jobs"), "", options) for options in of_tasks]
     # A row cannot choose another destination, or pass itself off as a retry.
     reserved = ['{"channels":["log:other"]}', '{"data":"other"}', '{"resent":1}', "[]", '"text"']
     rows = [(name, data, json.dumps(options)) for name, data, options in refused] + [(channel, "", options) for options in reserved]
