@@ -31,6 +31,8 @@ pub(crate) struct RateUse {
     pub(crate) account: Account,
     /// How long the account's rate limit takes to refill by this amount.
     pub(crate) cost: Duration,
+    /// Whether it takes back an earlier report, because the store has refused those messages.
+    pub(crate) is_refund: bool,
 }
 
 /// What was refused for lack of file descriptors. It decides which connections are evicted for the retry.

@@ -136,7 +136,9 @@ pub(in crate::broker) fn refund(bus: &mut Bus, grant: &Grant, from: IpAddr, mess
     let (_, metered) = limits((&bus.common.quotas, bus.config), name, grant.standing(), |_| grant.account(from));
     if let Some((meter, rate)) = metered {
         let (messages, shards) = (u32::try_from(messages).unwrap_or(u32::MAX), bus.shards());
-        bus.common.quotas.refund(&meter, (messages, rate), shards);
+        if let Some(refund) = bus.common.quotas.refund(bus.now, meter, (messages, rate), shards).map(Arc::new) {
+            bus.send_to_siblings(|| NodeCommand::RateUsed(Arc::clone(&refund)));
+        }
     }
 }
 

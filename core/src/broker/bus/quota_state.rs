@@ -159,23 +159,32 @@ impl Quotas {
         if is_due {
             meter.unreported_until = now;
         }
-        Some(is_due.then(|| RateUse { namespace, account, cost: unreported / u32::from(shards) }))
+        Some(is_due.then(|| RateUse { namespace, account, cost: unreported / u32::from(shards), is_refund: false }))
     }
 
-    /// Takes back messages that [`Quotas::take`] has counted. The siblings keep what has been reported to them.
-    pub(in crate::broker) fn refund(&mut self, meter: &(Arc<str>, Account), (messages, rate): (u32, u64), shards: u16) {
-        let cost = interval(rate).saturating_mul(messages);
+    /// Takes back messages that [`Quotas::take`] has counted. Returns the part that the siblings have counted too.
+    pub(in crate::broker) fn refund(
+        &mut self,
+        now: Time,
+        key: (Arc<str>, Account),
+        (messages, rate): (u32, u64),
+        shards: u16,
+    ) -> Option<RateUse> {
         // The sweep removes a meter once it is full again.
-        if let Some(meter) = self.meters.get_mut(meter) {
-            meter.full_at = meter.full_at - cost;
-            meter.unreported_until = meter.unreported_until - cost.saturating_mul(shards.into());
-        }
+        let meter = self.meters.get_mut(&key)?;
+        let cost = interval(rate).saturating_mul(messages);
+        let scaled = cost.saturating_mul(shards.into());
+        let reported = scaled.saturating_sub(meter.unreported_until.since(now)) / u32::from(shards.max(1));
+        meter.full_at = meter.full_at - cost;
+        meter.unreported_until = meter.unreported_until - scaled;
+        let (namespace, account) = key;
+        (!reported.is_zero()).then_some(RateUse { namespace, account, cost: reported, is_refund: true })
     }
 
     /// Counts what a sibling has reported.
     pub(in crate::broker) fn add_use(&mut self, now: Time, used: &RateUse) {
         let meter = self.meters.entry((used.namespace.clone(), used.account.clone())).or_default();
-        meter.full_at = meter.full_at.max(now) + used.cost;
+        meter.full_at = if used.is_refund { meter.full_at - used.cost } else { meter.full_at.max(now) + used.cost };
     }
 
     /// Removes some of the meters that are full again. Returns when to continue.
@@ -221,6 +230,25 @@ impl Quotas {
     pub(in crate::broker) fn leave(&mut self, user: &str, connection: (ShardId, ConnId)) {
         if self.node_users.get_mut(user).is_some_and(|all| all.remove(&connection) && all.is_empty()) {
             self.node_users.remove(user);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refund_takes_back_what_the_siblings_have_counted_and_no_more() {
+        let (now, meter) = (Time::from_millis(5_000), (Arc::from("room"), Account::User("ada".into())));
+        for messages in [5, 15] {
+            let (mut own, mut sibling) = (Quotas::default(), Quotas::default());
+            let report = own.take(now, meter.clone(), (messages, 20), 2).unwrap();
+            report.iter().for_each(|used| sibling.add_use(now, used));
+            let refund = own.refund(now, meter.clone(), (messages, 20), 2);
+            assert_eq!([report.is_some(), refund.is_some()], [messages == 15; 2]);
+            refund.iter().for_each(|used| sibling.add_use(now, used));
+            assert_eq!([&own, &sibling].map(|quotas| quotas.available(now, &meter, 20)), [20, 20]);
         }
     }
 }
