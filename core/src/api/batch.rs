@@ -12,7 +12,7 @@ use super::json_message::{Defaults, JsonMessage, str_field};
 use super::message_key::{KeyName, KeyParameters, digest, header_digest};
 use super::meta::{check_user, requested_meta, user_field};
 use super::options::task::read_wait;
-use super::options::{Given, Judge, Table, body_text, opt, tables};
+use super::options::{Given, Judge, body_text, opt, tables};
 use super::problem::{Problem, malformed, malformed_body};
 use super::response::{put_json_text, put_message};
 use super::warnings::Warnings;
@@ -132,9 +132,11 @@ pub(crate) fn read_batch(
         Some(entries) => entries.iter().try_for_each(add)?,
         // Reading one level at a time finds what is wrong or unknown, and where.
         None => {
+            let mut judge = Judge::new(&tables::BATCH_ENTRY, "messages[]");
             for (index, entry) in listed_entries(body, warnings)?.into_iter().enumerate() {
-                add(&entry_fields(entry, warnings).map_err(|problem| locate(index, problem))?)?;
+                add(&entry_fields(entry, &mut judge).map_err(|problem| locate(index, problem))?)?;
             }
+            warnings.merge(judge.finish()?);
         }
     }
     let limit = config.message_bytes_max.saturating_mul(PAYLOAD_FACTOR);
@@ -153,28 +155,20 @@ fn locate(index: usize, problem: Problem) -> Problem {
     Problem { detail: format!("messages[{index}]: {}", problem.detail).into(), ..problem }
 }
 
-/// Reads an object, and judges its unknown fields.
-fn read_judged<'b>(
-    (table, parent): (&'static Table, &'static str),
-    object: &'b str,
-    warnings: &mut Warnings,
-    explain: fn(BodyFault) -> Problem,
-) -> Result<Given<'b>, Problem> {
-    let (mut given, mut judge) = (Given::new(table), Judge::new(table, parent));
-    given.add_message(object, &mut |name, written| judge.note(name, written)).map_err(explain)?;
-    warnings.merge(judge.finish()?);
-    Ok(given)
-}
-
 fn listed_entries<'b>(body: &'b str, warnings: &mut Warnings) -> Result<SmallVec<&'b RawValue, 1>, Problem> {
-    message_list(read_judged((&tables::BATCH_BODY, ""), body, warnings, malformed_body)?.json(&opt::MESSAGES))
+    let (mut given, mut judge) = (Given::new(&tables::BATCH_BODY), Judge::new(&tables::BATCH_BODY, ""));
+    given.add_message(body, &mut |name, written| judge.note(name, written)).map_err(malformed_body)?;
+    warnings.merge(judge.finish()?);
+    message_list(given.json(&opt::MESSAGES))
 }
 
-fn entry_fields<'b>(entry: &'b RawValue, warnings: &mut Warnings) -> Result<Given<'b>, Problem> {
-    read_judged((&tables::BATCH_ENTRY, "messages[]"), entry.get(), warnings, |fault| match fault {
+fn entry_fields<'b>(entry: &'b RawValue, judge: &mut Judge) -> Result<Given<'b>, Problem> {
+    let mut given = Given::new(&tables::BATCH_ENTRY);
+    given.add_message(entry.get(), &mut |name, written| judge.note(name, written)).map_err(|fault| match fault {
         BodyFault::Malformed(why) => malformed(format!("The message is malformed: {why}.")),
         _ => malformed("The message is not a JSON object."),
-    })
+    })?;
+    judge.check().map(|()| given)
 }
 
 fn too_large(detail: String) -> Problem {

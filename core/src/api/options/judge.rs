@@ -1,7 +1,8 @@
 //! Judges what a request has besides its options. A recognized mistake is an error, and any other field is ignored with a warning.
 //!
-//! Every name is examined. It is scanned once, and the remaining work for it is bounded by the size of the table.
+//! Every different name is examined once, up to a limit. It is scanned once, and the remaining work for it is bounded by the size of the table.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::declaration::{Advice, Bounds, Kind, Opt, Others, Place, Table};
@@ -12,14 +13,16 @@ use crate::api::warnings::Warnings;
 use crate::base::duration::{self, DurationError};
 use crate::base::spelling::{MISSPELT_LETTERS_MAX, distance_within};
 use crate::base::text::{self, Letters, SHOWN_CHARS_MAX, shorten};
-use crate::base::time;
 use crate::codec::http::{FieldBlock, Query};
 use crate::codec::members::BodyFault;
 
 /// What other APIs append to the name of a duration.
 const UNITS: [&str; 7] = ["inseconds", "milliseconds", "seconds", "millis", "secs", "sec", "ms"];
 /// Words that are one letter away from a known name, but which programs use for their own purposes.
-const OTHER_WORDS: [&str; 10] = ["beta", "date", "foo", "form", "full", "key", "poll", "recent", "relay", "reset"];
+const OTHER_WORDS: [&str; 14] =
+    ["beta", "code", "date", "foo", "form", "full", "key", "mode", "note", "poll", "port", "recent", "relay", "reset"];
+/// The most different unknown fields of a frame or a body. It allows two in each message of a batch.
+const UNKNOWN_FIELDS_MAX: usize = 2_000;
 /// The credentials, and the parameter with which some libraries bypass caches.
 const HARMLESS: [&str; 3] = ["token", "auth", "_"];
 /// Names that act as filters elsewhere in this API, or commonly do in other APIs.
@@ -140,9 +143,9 @@ impl Table {
         let expected = format!("a JSON object or a form, such as {}=30s", option.name);
         let is_placeholder =
             matches!(duration::millis(text), Ok(0) | Err(DurationError::Invalid | DurationError::Notation));
-        // A pause without its duration would last forever.
-        let is_risky = option.needs_value && text.contains(|c| matches!(c, '1'..='9'));
-        if !is_placeholder || is_risky || time::parse_due(text).is_ok() {
+        let has_number = text.split(' ').any(|word| word.starts_with(|c| matches!(c, '1'..='9')));
+        // A pause without its duration would last forever. A refused nack would be worse than one that keeps the queue's backoff.
+        if option.needs_value && (!is_placeholder || has_number) {
             return Err(malformed(format!("The body is a value without a name. It must be {expected}.")).public());
         }
         warnings.push(format!("The body was ignored, because it is not {expected}."));
@@ -195,24 +198,45 @@ pub(crate) struct Judge {
     table: &'static Table,
     /// The field whose value is being read, or empty.
     parent: &'static str,
+    /// The unknown fields that have their verdict.
+    examined: BTreeSet<Box<str>>,
     warnings: Warnings,
     first_mistake: Option<Problem>,
 }
 
 impl Judge {
     pub(crate) fn new(table: &'static Table, parent: &'static str) -> Self {
-        Judge { table, parent, warnings: Warnings::default(), first_mistake: None }
+        Judge { table, parent, examined: BTreeSet::new(), warnings: Warnings::default(), first_mistake: None }
     }
 
     pub(crate) fn note(&mut self, name: &str, written: Written) {
-        let is_credential = written.is_parameter() && matches!(name, "token" | "auth");
-        if !is_credential && self.first_mistake.is_none() {
-            self.first_mistake = self.examine(name, written).err();
+        let is_credential =
+            written.is_parameter() && ["token", "auth"].iter().any(|own| own.eq_ignore_ascii_case(name));
+        if is_credential || self.first_mistake.is_some() {
+            return;
         }
+        // A query has a limit of its own, and `null` says nothing about a later value.
+        if !written.is_parameter() && !written.is_null() {
+            if self.examined.contains(name) {
+                return;
+            }
+            self.examined.insert(name.into());
+        }
+        self.first_mistake = match self.examined.len() > UNKNOWN_FIELDS_MAX {
+            true => {
+                Some(malformed(format!("There are more than {UNKNOWN_FIELDS_MAX} different unknown fields.")).public())
+            }
+            false => self.examine(name, written).err(),
+        };
     }
 
-    pub(crate) fn finish(self) -> Result<Warnings, Problem> {
-        self.first_mistake.map_or(Ok(self.warnings), Err)
+    /// Returns the first mistake so far. Without one, the judge can continue with another object.
+    pub(crate) fn check(&mut self) -> Result<(), Problem> {
+        self.first_mistake.take().map_or(Ok(()), Err)
+    }
+
+    pub(crate) fn finish(mut self) -> Result<Warnings, Problem> {
+        self.check().map(|()| self.warnings)
     }
 
     fn examine(&mut self, name: &str, written: Written) -> Result<(), Problem> {

@@ -4,7 +4,7 @@ use super::declaration::Advice::{Perhaps, Say, Use};
 use super::declaration::Place::{Body, Either, Query};
 use super::declaration::{Hint, Kind, Opt, Others, Place, Table};
 use super::opt;
-use super::task::{AT, DELAY, OTHER_AT, OTHER_DELAY, TASK};
+use super::task::{AT, DELAY, OTHER_AT, OTHER_AT_FIELD, OTHER_DELAY, PERHAPS_AT, PERHAPS_DELAY, TASK};
 use crate::model::feed::FEED_FIELDS;
 use crate::model::settings::{HISTORY_FIELDS, QUEUE_FIELDS, SETTING_NAMES, Scope};
 
@@ -51,7 +51,14 @@ pub(crate) const BATCH: Table = Table {
 pub const BATCH_BODY: Table = Table::of(&[(Body, &[opt::MESSAGES]), API_TOKEN]);
 /// An element of its `messages`.
 pub const BATCH_ENTRY: Table = Table {
-    hints: &[EVENT, ("id idempotencyKey", Use("key")), ("sender from", Use("user")), OTHER_DELAY, OTHER_AT],
+    hints: &[
+        EVENT,
+        ("id idempotencyKey", Use("key")),
+        ("sender from", Use("user")),
+        OTHER_AT_FIELD,
+        PERHAPS_AT,
+        PERHAPS_DELAY,
+    ],
     is_from_response: |name, _| name == "channel",
     ..Table::of(&[
         (Body, &[opt::CHANNEL_LIST]),
@@ -103,7 +110,7 @@ pub(crate) const SOCKET_OF_MANY: Table = Table { parts: &[MANY_CHANNELS, POSITIO
 
 /// An operation on `/connect`.
 pub(crate) const OPERATION: Table = Table {
-    hints: &[EVENT, ("idempotencyKey jobId", Use("key")), OTHER_DELAY, OTHER_AT],
+    hints: &[EVENT, ("idempotencyKey jobId", Use("key")), OTHER_AT_FIELD, PERHAPS_AT, PERHAPS_DELAY],
     ..Table::of(&[
         (Body, &[opt::OP, opt::ID, opt::CHANNEL]),
         (Body, MESSAGE),
@@ -143,7 +150,13 @@ pub(crate) const LEASE: Table = Table {
 };
 pub(crate) const ACK: Table = Table::of(&[(Body, ACK_OPTIONS), API_TOKEN]).hinting(NO_OPTIONS.hints);
 pub(crate) const NACK: Table = Table {
-    hints: &[("backoff retryAfter wait timeout for", Use("delay")), ONLY_LEASE, OTHER_DELAY, OTHER_AT],
+    hints: &[
+        ("backoff retryAfter wait timeout for", Use("delay")),
+        ONLY_LEASE,
+        OTHER_AT_FIELD,
+        PERHAPS_AT,
+        PERHAPS_DELAY,
+    ],
     ..Table::of(&[(Either, NACK_OPTIONS), API_TOKEN])
 };
 pub(crate) const EXTEND: Table = Table {
@@ -152,7 +165,8 @@ pub(crate) const EXTEND: Table = Table {
     is_from_response: |name, value| name == "lease" && value.contains('_'),
     ..Table::of(&[(Either, EXTEND_OPTIONS), API_TOKEN])
 };
-pub(crate) const RELEASE: Table = Table::of(&[(Either, RELEASE_OPTIONS), API_TOKEN]).hinting(&[OTHER_DELAY, OTHER_AT]);
+pub(crate) const RELEASE: Table =
+    Table::of(&[(Either, RELEASE_OPTIONS), API_TOKEN]).hinting(&[OTHER_AT_FIELD, PERHAPS_AT, PERHAPS_DELAY]);
 
 /// A command on a worker's WebSocket.
 pub(crate) const COMMAND: Table = Table::of(&[

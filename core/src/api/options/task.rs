@@ -30,6 +30,10 @@ pub(super) const TASK: &[Opt] = &[DELAY, AT, GROUP, REPLACE];
 /// The names of `delay` and `at` in other task queues. If they were ignored, the task would run at once.
 pub(super) const OTHER_DELAY: Hint = ("countdown", Advice::Use("delay"));
 pub(super) const OTHER_AT: Hint = ("eta runAt runAfter scheduledAt startAfter due", Advice::Use("at"));
+/// For JSON, where a program's own fields have passed with a warning.
+pub(super) const OTHER_AT_FIELD: Hint = ("runAfter scheduledAt", Advice::Use("at"));
+pub(super) const PERHAPS_AT: Hint = ("eta runAt startAfter due", Advice::Perhaps("at"));
+pub(super) const PERHAPS_DELAY: Hint = ("countdown", Advice::Perhaps("delay"));
 
 /// Checks only their syntax. `wait` applies if there is neither `delay` nor `at`.
 #[inline]

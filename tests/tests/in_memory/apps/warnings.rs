@@ -162,7 +162,6 @@ fn an_unclear_due_time_is_refused_at_every_entrance() {
         ("at", "2020-01-01T09:00:00-02:00[!Asia/Tokyo]", Some("its time zone")),
         ("run_after", past, Some("Did you mean \"at\"?")),
         ("scheduled_at", past, Some("Did you mean \"at\"?")),
-        ("countdown", "5s", Some("Did you mean \"delay\"?")),
         ("delay", "1.5d", Some("whole days")),
         ("delay", "0.12345678901s", Some("nine decimals")),
     ] {
@@ -220,16 +219,31 @@ fn a_duration_without_its_name_or_value_is_refused() {
         ("pause?for=", ""),
         ("pause", "for="),
         ("pause", r#"{"for":""}"#),
-        (&format!("leases/{lease}/nack"), "10m"),
+        ("pause", "2030-01-01T00:00:00Z"),
         (&format!("leases/{lease}/nack"), r#"{"at":""}"#),
         (&format!("leases/{lease}/release?run_after=2020-01-01T00:00:00Z"), ""),
-        (&format!("leases/{lease}/release"), "2030-01-01T00:00:00Z"),
-        (&format!("leases/{lease}/extend"), "\"PT10M\""),
+        ("pause", "\"PT10M\""),
     ] {
         refusal(&mut app, &format!("POST /channels/jobs:a/{path}"), "", text);
     }
     assert_ne!(app.manage("GET", "/channels/jobs:a", "")["paused"], true);
-    assert!(warnings(&mut app, "POST /channels/jobs:a/pause", "none")[0].contains("The body was ignored"));
+    for (path, text) in [("pause", "none"), ("pause", "deploy v2"), (&format!("leases/{lease}/nack"), "500")] {
+        assert!(warnings(&mut app, &format!("POST /channels/jobs:a/{path}"), text)[0].contains("The body was ignored"));
+    }
+}
+
+#[test]
+fn a_batch_may_have_its_own_fields_up_to_a_limit() {
+    let mut app = super::queues::start(&[]);
+    let batch = |names: &dyn Fn(usize) -> [String; 3]| {
+        let entry =
+            |[one, two, three]: [String; 3]| json!({"channels": ["jobs:a"], "data": "x", one: 1, two: 1, three: 1});
+        json!({"messages": Vec::from_iter((0..700).map(names).map(entry))}).to_string()
+    };
+    let same = warnings(&mut app, "POST /messages", &batch(&|_| ["due", "countdown", "own"].map(String::from)));
+    assert!(same.len() == 3 && same.concat().contains("Did you mean \"at\"?"), "{same:?}");
+    let different = batch(&|index| ["x", "y", "z"].map(|start| format!("{start}{index}")));
+    assert!(refusal(&mut app, "POST /messages", "", &different).contains("more than 2000 different unknown fields"));
 }
 
 #[test]
