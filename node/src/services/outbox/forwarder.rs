@@ -16,7 +16,7 @@ use super::database::{Database, LEASE, READ_BYTES, Tables};
 use super::publisher::Publisher;
 use super::round::{Note, Notes, Outcome, Round};
 use super::row::{NEW, Position, REFUSED, Row, RowRef};
-use super::scan::{Floor, Sweep};
+use super::scan::{ActiveLanes, Floor, Sweep};
 use super::url::Server;
 use super::{HOLDS_LEASE, IS_STOPPING, Node};
 
@@ -79,13 +79,15 @@ struct Lease<'a> {
     is_settled: bool,
     floor: Floor,
     sweep: Sweep,
+    active: ActiveLanes,
 }
 
 impl<'a> Lease<'a> {
     fn new(database: &'a Database, now: Instant) -> Self {
         let (acquired, renewed, offer_until, claim) = (now, now, now, None);
         let (is_offered, is_settled, floor, sweep) = (false, true, Floor::default(), Sweep::new(now));
-        Lease { database, acquired, renewed, claim, offer_until, is_offered, is_settled, floor, sweep }
+        let active = ActiveLanes::default();
+        Lease { database, acquired, renewed, claim, offer_until, is_offered, is_settled, floor, sweep, active }
     }
 
     /// It ends a little earlier here than in the database.
@@ -95,6 +97,19 @@ impl<'a> Lease<'a> {
 
     fn check(&self) -> Result<(), End> {
         if Instant::now() < self.end() { Ok(()) } else { Err(End::Node("the lease has expired".to_owned())) }
+    }
+
+    /// Schedules the retries of the lanes that a round has changed.
+    fn on_outcome(&mut self, outcome: &Outcome) {
+        let now = Instant::now();
+        for moved in outcome.moves.iter().filter(|moved| moved.lane != REFUSED) {
+            self.sweep.on_held(&moved.lane, moved.id, now);
+            self.active.add(&moved.lane, now);
+        }
+        outcome.advanced.iter().for_each(|lane| self.active.add(lane, now));
+        if outcome.lacks_storage {
+            self.offer_until = now + OFFER_FOR;
+        }
     }
 
     /// `is_idle` says that no row is in flight, so the claim starts anew.
@@ -143,6 +158,10 @@ impl<'a> Lease<'a> {
     async fn during<T>(&mut self, request: impl Future<Output = Result<T, String>>) -> Result<T, End> {
         or(async { match self.keep().await? {} }, async { request.await.map_err(End::Node) }).await
     }
+}
+
+fn position(row: &Row) -> Position {
+    (row.lane.clone(), row.id)
 }
 
 impl Forwarder {
@@ -255,7 +274,8 @@ impl Forwarder {
                 let is_full = rows.len() == self.rows_max || bytes >= READ_BYTES;
                 let pause = (start.elapsed() * POLL_FACTOR).clamp(POLL, POLL_MAX);
                 (is_idle, poll) = (rows.is_empty(), if is_full { start } else { start + pause });
-                self.run_round(lease, publisher, rows).await?;
+                let outcome = self.run_round(lease, publisher, rows).await?;
+                lease.on_outcome(&outcome);
             }
             let start = Instant::now();
             if let Some((from, count)) = lease.sweep.next_read(start) {
@@ -263,9 +283,21 @@ impl Forwarder {
                 if rows.is_empty() {
                     lease.sweep.on_end(Instant::now());
                 } else {
-                    let has_published = self.run_round(lease, publisher, rows).await?;
-                    lease.sweep.pace(has_published, start, Instant::now());
+                    let (last, count) = (rows.last().map(position).unwrap_or_default(), rows.len());
+                    let outcome = self.run_round(lease, publisher, rows).await?;
+                    lease.sweep.on_round(last, count, outcome.stuck);
+                    lease.on_outcome(&outcome);
+                    if outcome.is_slow {
+                        lease.sweep.shorten();
+                    }
+                    lease.sweep.pace(!outcome.advanced.is_empty(), start, Instant::now());
                 }
+            }
+            if let Some((from, count)) = lease.active.next_read(Instant::now()) {
+                let mut rows = self.read(database, from.clone(), count.min(self.rows_max)).await?;
+                rows.retain(|row| row.lane == from.0);
+                let outcome = self.run_round(lease, publisher, rows).await?;
+                lease.on_outcome(&outcome);
             }
             if lease.sweep.next_read(Instant::now()).is_none() && Instant::now() < poll {
                 sleep_until(poll.into()).await;
@@ -278,16 +310,17 @@ impl Forwarder {
         database.read(&from, count, self.body_bytes_max).await.map_err(End::Database)
     }
 
-    /// Publishes rows and stores the outcome. Returns whether any was published.
-    async fn run_round(&mut self, lease: &mut Lease<'_>, node: &mut Publisher, rows: Vec<Row>) -> Result<bool, End> {
-        let position = |row: &Row| (row.lane.clone(), row.id);
-        let Some((first, last)) = rows.first().map(position).zip(rows.last().map(position)) else { return Ok(false) };
-        let (database, read, count) = (lease.database, Instant::now(), rows.len());
+    /// Publishes rows and stores the outcome.
+    async fn run_round(&mut self, lease: &mut Lease<'_>, node: &mut Publisher, rows: Vec<Row>) -> Result<Outcome, End> {
+        let Some((first, last)) = rows.first().map(position).zip(rows.last().map(position)) else {
+            return Ok(Outcome::default());
+        };
+        let (database, read) = (lease.database, Instant::now());
         let mut round = Round::new(rows, &mut self.notes);
         if lease.sweep.may_have_rows() {
             round.set_occupied(database.occupied(&round.lanes_ahead()).await.map_err(End::Database)?);
         }
-        lease.claim(first, last.clone()).await?;
+        lease.claim(first, last).await?;
         lease.is_settled = false;
         let sent = async {
             while let Some(body) = round.next_request(self.body_bytes_max, read.elapsed(), &mut self.notes) {
@@ -297,26 +330,14 @@ impl Forwarder {
             Ok(())
         };
         let sent = lease.during(sent).await;
-        let Outcome { published, moves, stuck, lacks_storage } = round.finish();
-        let has_published = !published.is_empty();
-        self.metrics.published += published.len() as u64;
-        self.undeleted = published;
+        let mut outcome = round.finish();
+        self.metrics.published += outcome.published.len() as u64;
+        self.undeleted = std::mem::take(&mut outcome.published);
         sent?;
-        database.settle(&self.undeleted, &moves).await.map_err(End::Database)?;
+        database.settle(&self.undeleted, &outcome.moves).await.map_err(End::Database)?;
         self.undeleted.clear();
         lease.is_settled = true;
-        let now = Instant::now();
-        if last.0 != NEW {
-            lease.sweep.on_round(last, count, stuck);
-        }
-        moves
-            .iter()
-            .filter(|moved| moved.lane != REFUSED)
-            .for_each(|moved| lease.sweep.on_held(&moved.lane, moved.id, now));
-        if lacks_storage {
-            lease.offer_until = now + OFFER_FOR;
-        }
-        Ok(has_published)
+        Ok(outcome)
     }
 
     /// Passes the metrics to the node, and logs the notes.

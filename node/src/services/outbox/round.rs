@@ -14,6 +14,8 @@ use super::row::{Guard, Message, NEW, REFUSED, Row, RowRef, WAIT, too_large};
 
 const BODY_START: &str = "{\"messages\":[";
 const BODY_END: &str = "]}";
+/// Each full group costs a request. After this many, a channel's new rows are left to the sweep, so that other channels need not wait.
+const FULL_GROUPS_MAX: usize = 16;
 
 /// A change of a row that stays in the table.
 #[derive(PartialEq, Eq, Debug)]
@@ -56,6 +58,10 @@ pub(super) struct Outcome {
     pub(super) moves: Vec<Move>,
     /// The number of rows that remain in the last lane that was read.
     pub(super) stuck: usize,
+    /// The waiting lanes that rows have left.
+    pub(super) advanced: BTreeSet<String>,
+    /// Whether it has found so many full groups that the next round should be short.
+    pub(super) is_slow: bool,
     /// Whether the node could not reach its storage or its engine, which another node may be able to.
     pub(super) lacks_storage: bool,
 }
@@ -123,6 +129,7 @@ pub(super) struct Round {
     failed: BTreeSet<String>,
     /// The most rows of the next request. It shrinks when rows have to be repeated, so that many failures cause only linear work.
     request_rows: usize,
+    full_groups: usize,
     last_lane: String,
     outcome: Outcome,
 }
@@ -237,7 +244,10 @@ impl Round {
     /// Returns the entry if it is sent again in this round.
     fn on_result(&mut self, mut entry: Entry, result: &Reply, notes: &mut Notes) -> Option<Entry> {
         match (result.status, result.code.as_deref()) {
-            (200, _) => self.outcome.published.push(entry.row.at),
+            (200, _) => {
+                self.outcome.advanced.extend((entry.row.lane != NEW).then_some(entry.row.lane));
+                self.outcome.published.push(entry.row.at);
+            }
             (424, _) => return Some(entry),
             // A committed row must not be lost, so the risk of a duplicate is taken.
             (409, Some("outcome-unknown")) if entry.guard != Guard::Nothing => {
@@ -256,6 +266,11 @@ impl Round {
                 self.outcome.lacks_storage |= result.code.as_deref() == Some("storage-unavailable");
                 entry.is_uncertain = result.status >= 500 && result.status != 503;
                 self.failed.insert(entry.lane(hold));
+                self.full_groups += usize::from(is_for_group);
+                self.outcome.is_slow = self.full_groups >= FULL_GROUPS_MAX;
+                if self.outcome.is_slow && entry.row.lane == NEW {
+                    self.failed.insert(entry.lane(Hold::Channel));
+                }
                 self.held.push((hold, entry));
             }
             _ => self.refuse(entry.row, result.error(), notes),
@@ -282,6 +297,9 @@ impl Round {
             };
             let Entry { row, is_uncertain, .. } = entry;
             self.outcome.stuck += usize::from(lane == row.lane && lane == self.last_lane);
+            if lane != row.lane && row.lane != NEW {
+                self.outcome.advanced.insert(row.lane.clone());
+            }
             if lane != row.lane || is_uncertain && row.sent.is_none() {
                 self.outcome.moves.push(Move { row: row.at, id: row.id, lane, error: None, is_uncertain });
             }

@@ -1,5 +1,6 @@
 //! Decides where the next read starts, so that it passes neither deleted rows nor waiting ones. This module does no I/O.
 
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::row::{Position, WAIT};
@@ -9,8 +10,9 @@ const SWEEP_ROWS_MIN: usize = 16;
 /// The pause between two sweeps doubles from the first of these to the second while they publish nothing.
 const SWEEP_PAUSE_MIN: Duration = Duration::from_millis(16);
 const SWEEP_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A round that publishes nothing is followed by a pause of this many times its length, so that waiting rows take a tenth of the time.
+/// A round that changes nothing is followed by a pause of this many times its length, so that waiting rows take a tenth of the time.
 const IDLE_FACTOR: u32 = 9;
+const ACTIVE_LANES_MAX: usize = 16;
 
 /// An id below which there is no new row, and never will be. The index keeps deleted rows until a vacuum, and a read from its start would
 /// pass all of them.
@@ -101,12 +103,17 @@ impl Sweep {
         self.rows = (2 * (read - stuck)).max(SWEEP_ROWS_MIN);
     }
 
+    /// Makes the next round short, because new rows wait while it runs.
+    pub(super) fn shorten(&mut self) {
+        self.rows = SWEEP_ROWS_MIN;
+    }
+
     /// Schedules the next round, after one that has run from `start` until `now`.
-    pub(super) fn pace(&mut self, has_published: bool, start: Instant, now: Instant) {
-        if has_published {
+    pub(super) fn pace(&mut self, has_advanced: bool, start: Instant, now: Instant) {
+        if has_advanced {
             self.pause = SWEEP_PAUSE_MIN;
         }
-        let rest = if has_published { Duration::ZERO } else { (now - start) * IDLE_FACTOR };
+        let rest = if has_advanced { Duration::ZERO } else { (now - start) * IDLE_FACTOR };
         self.due = Some(now + rest.min(2 * SWEEP_PAUSE_MAX));
     }
 
@@ -115,5 +122,31 @@ impl Sweep {
         self.next = (WAIT.to_owned(), None);
         self.due = std::mem::take(&mut self.has_found_rows).then_some(now + self.pause);
         self.pause = if self.due.is_some() { (2 * self.pause).min(SWEEP_PAUSE_MAX) } else { SWEEP_PAUSE_MIN };
+    }
+}
+
+/// The lanes that rows have last entered or left. They are retried between the rounds of the sweep, which can take minutes to return to them.
+#[derive(Default, Debug)]
+pub(super) struct ActiveLanes {
+    /// Each with the time of its next retry, and the pause before that.
+    lanes: VecDeque<(String, Instant, Duration)>,
+}
+
+impl ActiveLanes {
+    pub(super) fn add(&mut self, lane: &str, now: Instant) {
+        self.lanes.retain(|(other, ..)| other != lane);
+        self.lanes.truncate(ACTIVE_LANES_MAX - 1);
+        self.lanes.push_front((lane.to_owned(), now + SWEEP_PAUSE_MIN, SWEEP_PAUSE_MIN));
+    }
+
+    /// Where to read, and how many rows, if a retry is due. A lane that does not change is left to the sweep after a few seconds.
+    pub(super) fn next_read(&mut self, now: Instant) -> Option<(Position, usize)> {
+        let (lane, due, pause) =
+            self.lanes.iter_mut().filter(|(_, due, _)| *due <= now).min_by_key(|(_, due, _)| *due)?;
+        *pause *= 2;
+        *due = now + *pause;
+        let from = (lane.clone(), i64::MIN + 1);
+        self.lanes.retain(|(.., pause)| *pause <= 2 * SWEEP_PAUSE_MAX);
+        Some((from, SWEEP_ROWS_MIN))
     }
 }

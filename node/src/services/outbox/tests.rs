@@ -10,7 +10,7 @@ use tokio_postgres::config::{ChannelBinding, SslMode};
 use super::database::{Tables, literal};
 use super::round::{Notes, Outcome, Round};
 use super::row::{Guard, Message, NEW, REFUSED, Row, RowRef};
-use super::scan::{Floor, Sweep};
+use super::scan::{ActiveLanes, Floor, Sweep};
 use super::url::{self, Checks};
 
 const BODY_MAX: usize = 1 << 20;
@@ -130,6 +130,35 @@ fn a_full_group_holds_up_only_itself() {
 }
 
 #[test]
+fn many_full_groups_leave_the_rest_of_their_channel_to_the_sweep() {
+    let tasks = (1..=999).map(|id| row(id, "q", json!({"group": id}))).chain([row(1_000, "room", Value::Null)]);
+    let mut refusals = 0;
+    let (outcome, _) = play(round(tasks.collect()), |message| {
+        refusals += usize::from(id_of(message) < 1_000);
+        if id_of(message) < 1_000 { (429, Some("group-full")) } else { (200, None) }
+    });
+    assert_eq!((refusals, published(&outcome), outcome.moves.len()), (16, vec![1_000], 999));
+    assert_eq!(moves(&outcome)[15..17], [(16, "wait q 16"), (17, "wait q")]);
+}
+
+#[test]
+fn a_lane_is_active_while_it_changes() {
+    let (mut now, mut active, mut reads) = (Instant::now(), ActiveLanes::default(), BTreeMap::<String, usize>::new());
+    (0..1_000).for_each(|number| active.add(&format!("wait stuck:{number}"), now));
+    active.add("wait busy", now);
+    for _ in 0..2_000 {
+        now += Duration::from_millis(8);
+        let Some(((lane, _), _)) = active.next_read(now) else { continue };
+        if lane == "wait busy" {
+            active.add(&lane, now);
+        }
+        *reads.entry(lane).or_default() += 1;
+    }
+    assert!(reads.remove("wait busy").unwrap() > 800);
+    assert!(reads.len() == 15 && reads.values().all(|count| *count < 10), "{reads:?}");
+}
+
+#[test]
 fn only_an_unknown_outcome_marks_a_row_as_sent() {
     let (outcome, _) = play(round(rows("a b a")), |message| (if id_of(message) == 1 { 504 } else { 503 }, None));
     assert_eq!(outcome.moves.iter().map(|moved| moved.is_uncertain).collect::<Vec<_>>(), [true, false, false]);
@@ -230,6 +259,8 @@ enum Step {
     Insert(u8, Option<u8>),
     ReadNew(usize),
     ReadWaiting(usize),
+    /// Retries the lane of the waiting row with this index, apart from the sweep.
+    ReadLane(usize),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -237,6 +268,7 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (0..2_u8, proptest::option::of(0..2_u8)).prop_map(|(channel, group)| Step::Insert(channel, group)),
         1 => (1..8_usize).prop_map(Step::ReadNew),
         2 => (1..8_usize).prop_map(Step::ReadWaiting),
+        1 => (0..8_usize).prop_map(Step::ReadLane),
     ]
 }
 
@@ -253,7 +285,12 @@ proptest! {
         let ending = [Step::ReadNew(7), Step::ReadWaiting(7)].into_iter().cycle().take(800);
         for (step, id) in steps.into_iter().chain(ending).zip(1..) {
             now += Duration::from_secs(1);
+            let is_sweep = matches!(step, Step::ReadWaiting(_));
             let read: Vec<Row> = match step {
+                Step::ReadLane(index) => {
+                    let Some((lane, _)) = table.keys().filter(|(lane, _)| lane != NEW).nth(index) else { continue };
+                    table.values().filter(|row| row.lane == *lane).take(3).cloned().collect()
+                }
                 Step::Insert(channel, group) => {
                     table.insert((NEW.to_owned(), id), row(id, &format!("c{channel}"), json!({"group": group})));
                     unpublished.insert(id, (channel, group));
@@ -291,7 +328,7 @@ proptest! {
                 (200, None)
             });
             table.retain(|_, row| !outcome.published.contains(&row.at));
-            if last.0 != NEW {
+            if is_sweep {
                 sweep.on_round(last, count, outcome.stuck);
             }
             for moved in outcome.moves {
