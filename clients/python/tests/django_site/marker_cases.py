@@ -29,6 +29,7 @@ from wrs_client.django._handler import Handler
 from wrs_client.django.testing import run_tasks
 
 QUEUE = "jobs:default"
+only_postgresql = pytest.mark.skipif(connections["default"].vendor != "postgresql", reason="It needs PostgreSQL.")
 # It kills itself after `enqueue`, or when the database in its argument has committed.
 VIEW = """
 import django, os, sys
@@ -178,7 +179,6 @@ def test_a_task_whose_enqueue_has_raised_has_no_marker_and_does_not_run(server, 
 
 @pytest.mark.parametrize("is_deferred", [False, True])
 def test_a_task_waits_for_a_long_transaction_and_starts_at_its_commit(server, worker, monkeypatch, caplog, is_deferred):
-    caplog.set_level("INFO", "wrs_client")
     monkeypatch.setattr(_transactions, "HOLD_SECONDS", 0.01)
     monkeypatch.setattr(_markers, "RELEASE_SECONDS_MIN", 900)
     with transaction.atomic():
@@ -268,6 +268,19 @@ def test_a_missing_app_fails_only_an_enqueue_inside_a_transaction(server):
         with pytest.raises(ImproperlyConfigured, match="Add 'wrs_client.django' to INSTALLED_APPS"):
             committed()
     assert tasks(server, QUEUE) == [("ready", 0)]
+
+
+@only_postgresql
+def test_a_tenant_writes_its_markers_to_the_shared_schema(stack, worker, markers):
+    query = stack.enter_context(connections["default"].cursor())
+    query.execute("CREATE SCHEMA acme; CREATE TABLE acme.django_migrations (LIKE django_migrations INCLUDING ALL)")
+    query.execute("SET search_path = acme, public")
+    stack.callback(query.execute, "RESET search_path; DROP SCHEMA acme CASCADE")
+    call_command("migrate", verbosity=0)
+    result = committed()
+    until(lambda: refreshed(result).status, "SUCCESSFUL")
+    call_command("migrate", "wrs_client", "zero", verbosity=0)
+    assert markers() == [1, 0]
 
 
 def test_markers_send_no_signals(stack, sweep, markers):

@@ -184,7 +184,8 @@ def require_commit(relay: Relay, invocation: Invocation, cursor: str | None) -> 
         return
     age = time.time() - (invocation.enqueued_at or 0) / 1000
     if age < TRANSACTION_SECONDS_MAX:
-        log.info("Task %s waits, because its transaction on the database %r has not committed.", cursor, alias)
+        text = "Task %s waits, because the database %r has no marker for it. Its transaction has not committed, or has used another schema."
+        log.warning(text, cursor, alias)
         raise Release(min(max(age / 4, RELEASE_SECONDS_MIN), RELEASE_SECONDS_MAX))
     reason = NOT_COMMITTED.format(alias=alias)
     log.error("Task %s of the queue %s becomes a dead letter. %s", cursor, invocation.queue, reason)

@@ -1,13 +1,24 @@
 """Creates the table of markers."""
 
-from django.db import migrations, models
+from django.db import connections, migrations, models
+
+IN_ANOTHER_SCHEMA = """
+SELECT 1 FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
+WHERE pg_class.oid = to_regclass('wrs_client_marker') AND nspname <> current_schema()
+"""
 
 
 class CreateModelEverywhere(migrations.CreateModel):
     """Any database can have an open transaction, so routers do not apply. Django treats its table of migrations in the same way."""
 
-    def allow_migrate_model(self, connection_alias: object, model: object) -> bool:
-        return True
+    def allow_migrate_model(self, connection_alias: str, model: object) -> bool:
+        """A tenant's schema must not hide the shared table on its search path, because workers read only that one."""
+        connection = connections[connection_alias]
+        if connection.vendor != "postgresql":
+            return True
+        with connection.cursor() as cursor:
+            cursor.execute(IN_ANOTHER_SCHEMA)
+            return cursor.fetchone() is None
 
 
 class Migration(migrations.Migration):
