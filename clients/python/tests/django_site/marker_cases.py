@@ -283,6 +283,18 @@ def test_a_tenant_writes_its_markers_to_the_shared_schema(stack, worker, markers
     assert markers() == [1, 0]
 
 
+@pytest.mark.parametrize("is_open", [False, True])
+def test_reading_a_marker_leaves_the_connection_as_it_was(monkeypatch, is_open):
+    connection = connections["default"]
+    nonce = committed().id.rpartition(":")[2]
+    monkeypatch.setattr(connection, "health_check_enabled", True)
+    connection.health_check_done = False
+    if not is_open:
+        connection.close()
+    assert _markers._first_uncommitted(nonce) is None
+    assert (connection.connection is not None, connection.health_check_done) == (is_open, False)
+
+
 def test_markers_send_no_signals(stack, sweep, markers):
     senders = []
 

@@ -205,5 +205,13 @@ def _first_uncommitted(nonce: str) -> str | None:
 
 
 def _has_marker(key: str, alias: str) -> bool:
-    with table(alias) as rows:
-        return rows.filter(id=_marker_id(key, alias)).exists()
+    """Leaves the connection as it was, because the task may use the database much later, or never."""
+    connection = connections[alias]
+    was_closed, was_checked = connection.connection is None, connection.health_check_done
+    try:
+        with table(alias) as rows:
+            return rows.filter(id=_marker_id(key, alias)).exists()
+    finally:
+        connection.health_check_done = was_checked
+        if was_closed:
+            connection.close()
