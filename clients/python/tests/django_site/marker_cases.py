@@ -5,6 +5,7 @@ import signal
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from unittest.mock import AsyncMock, Mock
 
@@ -20,7 +21,7 @@ from django.tasks import task_backends
 from django.test import override_settings
 from django.utils import timezone
 from site_tasks import Refused, echo, fail
-from support import Process, tasks, until, working
+from support import PATIENCE, Process, tasks, until, working
 from transaction_cases import rolled_back
 from wrs_client import Nack, Relay, RelayError
 from wrs_client._http import Http
@@ -293,6 +294,23 @@ def test_reading_a_marker_leaves_the_connection_as_it_was(monkeypatch, is_open):
         connection.close()
     assert _markers._first_uncommitted(nonce) is None
     assert (connection.connection is not None, connection.health_check_done) == (is_open, False)
+
+
+@only_postgresql
+def test_serializable_transactions_that_enqueue_do_not_conflict(tables):
+    barrier = threading.Barrier(2, timeout=PATIENCE)
+
+    def view():
+        with contextlib.closing(connections["default"]) as connection, transaction.atomic():
+            connection.cursor().execute("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
+            for _ in range(2):
+                echo.enqueue()
+                barrier.wait()
+
+    with ThreadPoolExecutor() as pool:
+        for future in [pool.submit(view), pool.submit(view)]:
+            future.result()
+    assert (tables[0].exclude(cursor="").count(), run_tasks()) == (4, 4)
 
 
 def test_markers_send_no_signals(stack, sweep, markers):

@@ -99,6 +99,7 @@ def _marker_id(key: str, alias: str) -> str:
 class NewMarkers:
     """The markers of a task that is being enqueued."""
 
+    fields: dict[str, object]
     key: str = field(default_factory=lambda: get_random_string(KEY_LENGTH))
     aliases: list[str] = field(default_factory=list)
 
@@ -111,8 +112,17 @@ class NewMarkers:
         for alias in self.aliases:
             if not connections[alias].needs_rollback:
                 queue_id = _cached_queue_id(relay, channel, cursor.partition("-")[0])
-                with table(alias) as rows:
-                    rows.filter(id=_marker_id(self.key, alias)).update(queue_id=queue_id, cursor=cursor)
+                self._update(alias, queue_id=queue_id, cursor=cursor)
+
+    def _update(self, alias: str, **changes: str) -> None:
+        marker_id = _marker_id(self.key, alias)
+        with table(alias) as rows:
+            if connections[alias].features.supports_update_conflicts_with_target:
+                # Under PostgreSQL's SERIALIZABLE, the search of an UPDATE conflicts with other transactions' markers.
+                marker = rows.model(id=marker_id, **self.fields, **changes)
+                rows.bulk_create([marker], update_conflicts=True, update_fields=list(changes), unique_fields=["id"])
+            else:
+                rows.filter(id=marker_id).update(**changes)
 
 
 def load_queue_id(relay: Relay, channel: str) -> str:
@@ -128,15 +138,14 @@ def _cached_queue_id(relay: Relay, channel: str, log_id: str) -> str:
 @contextlib.contextmanager
 def insert(transactions: list[Any], backend: str, queue: str, now: int) -> Iterator[NewMarkers]:
     """Publish the task inside this block. An exception removes the markers, so a task whose `enqueue` has raised never runs."""
-    new = NewMarkers()
+    new = NewMarkers({"backend": backend, "queue": queue, "created_at": now, "check_at": now})
     with contextlib.ExitStack() as savepoints:
         for connection in transactions:
             alias = connection.alias
             try:
                 # A transaction that must roll back allows no query. Its task still needs the marker, and never gets it.
                 if not connection.needs_rollback:
-                    fields = {"backend": backend, "queue": queue, "created_at": now, "check_at": now}
-                    savepoints.push(_insert_after_savepoint(alias, id=_marker_id(new.key, alias), **fields))
+                    savepoints.push(_insert_after_savepoint(alias, id=_marker_id(new.key, alias), **new.fields))
             except DatabaseError as error:
                 # A read-only transaction, as on a replica, has nothing to commit.
                 if not is_read_only(error):
