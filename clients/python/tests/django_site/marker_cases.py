@@ -49,6 +49,13 @@ with transaction.atomic("other"), transaction.atomic("default"):
     if sys.argv[1] == "neither":
         die()
 """
+DATA_MIGRATION = """
+from django.db import migrations
+from site_tasks import echo
+
+class Migration(migrations.Migration):
+    operations = [migrations.RunPython(lambda apps, editor: echo.enqueue())]
+"""
 
 
 @pytest.fixture
@@ -311,6 +318,17 @@ def test_serializable_transactions_that_enqueue_do_not_conflict(tables):
         for future in [pool.submit(view), pool.submit(view)]:
             future.result()
     assert (tables[0].exclude(cursor="").count(), run_tasks()) == (4, 4)
+
+
+def test_a_data_migration_can_enqueue_on_a_fresh_database(tmp_path, monkeypatch, markers):
+    (tmp_path / "shop/migrations").mkdir(parents=True)
+    (tmp_path / "shop/migrations/__init__.py").touch()
+    (tmp_path / "shop/migrations/0001_initial.py").write_text(DATA_MIGRATION)
+    monkeypatch.syspath_prepend(tmp_path)
+    with without_table("default"), override_settings(INSTALLED_APPS=["shop", *settings.INSTALLED_APPS]):
+        call_command("migrate", verbosity=0)
+        call_command("migrate", "shop", "zero", fake=True, verbosity=0)
+    assert (markers(), run_tasks()) == ([1, 0], 1)
 
 
 def test_markers_send_no_signals(stack, sweep, markers):

@@ -1,5 +1,7 @@
 """Creates the table of markers."""
 
+from typing import Any
+
 from django.db import connections, migrations, models
 
 IN_ANOTHER_SCHEMA = """
@@ -19,6 +21,11 @@ class CreateModelEverywhere(migrations.CreateModel):
         with connection.cursor() as cursor:
             cursor.execute(IN_ANOTHER_SCHEMA)
             return cursor.fetchone() is None
+
+    def database_forwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
+        """`migrate` has usually created the table already, in `pre_migrate`."""
+        if schema_editor.collect_sql or "wrs_client_marker" not in schema_editor.connection.introspection.table_names():
+            super().database_forwards(app_label, schema_editor, from_state, to_state)
 
 
 class Migration(migrations.Migration):
