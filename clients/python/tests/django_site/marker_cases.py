@@ -31,6 +31,7 @@ from wrs_client.django.testing import run_tasks
 
 QUEUE = "jobs:default"
 only_postgresql = pytest.mark.skipif(connections["default"].vendor != "postgresql", reason="It needs PostgreSQL.")
+only_sqlite = pytest.mark.skipif(connections["default"].vendor != "sqlite", reason="It needs SQLite.")
 # It kills itself after `enqueue`, or when the database in its argument has committed.
 VIEW = """
 import django, os, sys
@@ -329,6 +330,23 @@ def test_a_data_migration_can_enqueue_on_a_fresh_database(tmp_path, monkeypatch,
         call_command("migrate", verbosity=0)
         call_command("migrate", "shop", "zero", fake=True, verbosity=0)
     assert (markers(), run_tasks()) == ([1, 0], 1)
+
+
+@only_sqlite
+def test_a_locked_sqlite_names_the_setting_that_waits_for_the_lock(server, markers):
+    with contextlib.closing(connections["default"].copy()) as writer, transaction.atomic():
+        markers()
+        writer.cursor().execute("BEGIN IMMEDIATE")
+        with pytest.raises(OperationalError, match="'transaction_mode': 'IMMEDIATE'"):
+            echo.enqueue()
+    assert run_tasks(deferred=True) == 0
+
+
+def test_polling_inside_a_transaction_warns_only_on_sqlite(server, caplog):
+    with transaction.atomic():
+        result = echo.enqueue()
+        until(lambda: refreshed(result) and tasks(server, QUEUE), [("ready", 0)])
+    assert caplog.text.count("cannot write to SQLite") == (connections["default"].vendor == "sqlite")
 
 
 def test_markers_send_no_signals(stack, sweep, markers):

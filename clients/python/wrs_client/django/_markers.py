@@ -43,6 +43,10 @@ NOT_COMMITTED = (
     "The transaction that enqueued this task has not committed within a day: the database {alias!r} has no marker for it. "
     "If it still commits, retry the task."
 )
+SQLITE_IS_LOCKED = (
+    "An enqueue inside a transaction writes a marker, and SQLite does not wait for its write lock after a read. "
+    "Add 'transaction_mode': 'IMMEDIATE' to the OPTIONS of DATABASES[{alias!r}], or enqueue outside atomic()."
+)
 
 
 class MissingTable(ImproperlyConfigured):
@@ -147,6 +151,8 @@ def insert(transactions: list[Any], backend: str, queue: str, now: int) -> Itera
                 if not connection.needs_rollback:
                     savepoints.push(_insert_after_savepoint(alias, id=_marker_id(new.key, alias), **new.fields))
             except DatabaseError as error:
+                if error.args[:1] == ("database is locked",) and not getattr(connection, "transaction_mode", None):
+                    error.add_note(SQLITE_IS_LOCKED.format(alias=alias))
                 # A read-only transaction, as on a replica, has nothing to commit.
                 if not is_read_only(error):
                     raise

@@ -232,6 +232,9 @@ def start_if_awaited(result_id: str) -> None:
                 waive(task.relay, task.nonce)
                 task.is_waived = True
                 _end_hold(task)
+                if any(each.vendor == "sqlite" for each in open_transactions()):
+                    text = "Task %s cannot write to SQLite while its own transaction polls it. If it writes, enqueue and poll it outside atomic()."
+                    log.warning(text, task.cursor)
 
 
 def start_held_tasks() -> None:
