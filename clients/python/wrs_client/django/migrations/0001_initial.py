@@ -13,7 +13,7 @@ WHERE pg_class.oid = to_regclass('wrs_client_marker') AND nspname <> current_sch
 class CreateModelEverywhere(migrations.CreateModel):
     """Any database can have an open transaction, so routers do not apply. Django treats its table of migrations in the same way."""
 
-    def allow_migrate_model(self, connection_alias: str, model: object) -> bool:
+    def allow_migrate_model(self, connection_alias: Any, model: object) -> bool:
         """A tenant's schema must not hide the shared table on its search path, because workers read only that one."""
         connection = connections[connection_alias]
         if connection.vendor != "postgresql":
