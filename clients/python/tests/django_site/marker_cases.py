@@ -5,6 +5,7 @@ import signal
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from unittest.mock import AsyncMock, Mock
 
@@ -20,7 +21,7 @@ from django.tasks import task_backends
 from django.test import override_settings
 from django.utils import timezone
 from site_tasks import Refused, echo, fail
-from support import Process, tasks, until, working
+from support import PATIENCE, Process, tasks, until, working
 from transaction_cases import rolled_back
 from wrs_client import Nack, Relay, RelayError
 from wrs_client._http import Http
@@ -29,6 +30,8 @@ from wrs_client.django._handler import Handler
 from wrs_client.django.testing import run_tasks
 
 QUEUE = "jobs:default"
+only_postgresql = pytest.mark.skipif(connections["default"].vendor != "postgresql", reason="It needs PostgreSQL.")
+only_sqlite = pytest.mark.skipif(connections["default"].vendor != "sqlite", reason="It needs SQLite.")
 # It kills itself after `enqueue`, or when the database in its argument has committed.
 VIEW = """
 import django, os, sys
@@ -46,6 +49,13 @@ with transaction.atomic("other"), transaction.atomic("default"):
         print(task.enqueue().id, flush=True)
     if sys.argv[1] == "neither":
         die()
+"""
+DATA_MIGRATION = """
+from django.db import migrations
+from site_tasks import echo
+
+class Migration(migrations.Migration):
+    operations = [migrations.RunPython(lambda apps, editor: echo.enqueue())]
 """
 
 
@@ -178,7 +188,6 @@ def test_a_task_whose_enqueue_has_raised_has_no_marker_and_does_not_run(server, 
 
 @pytest.mark.parametrize("is_deferred", [False, True])
 def test_a_task_waits_for_a_long_transaction_and_starts_at_its_commit(server, worker, monkeypatch, caplog, is_deferred):
-    caplog.set_level("INFO", "wrs_client")
     monkeypatch.setattr(_transactions, "HOLD_SECONDS", 0.01)
     monkeypatch.setattr(_markers, "RELEASE_SECONDS_MIN", 900)
     with transaction.atomic():
@@ -268,6 +277,76 @@ def test_a_missing_app_fails_only_an_enqueue_inside_a_transaction(server):
         with pytest.raises(ImproperlyConfigured, match="Add 'wrs_client.django' to INSTALLED_APPS"):
             committed()
     assert tasks(server, QUEUE) == [("ready", 0)]
+
+
+@only_postgresql
+def test_a_tenant_writes_its_markers_to_the_shared_schema(stack, worker, markers):
+    query = stack.enter_context(connections["default"].cursor())
+    query.execute("CREATE SCHEMA acme; CREATE TABLE acme.django_migrations (LIKE django_migrations INCLUDING ALL)")
+    query.execute("SET search_path = acme, public")
+    stack.callback(query.execute, "RESET search_path; DROP SCHEMA acme CASCADE")
+    call_command("migrate", verbosity=0)
+    result = committed()
+    until(lambda: refreshed(result).status, "SUCCESSFUL")
+    call_command("migrate", "wrs_client", "zero", verbosity=0)
+    assert markers() == [1, 0]
+
+
+@pytest.mark.parametrize("is_open", [False, True])
+def test_reading_a_marker_leaves_the_connection_as_it_was(monkeypatch, is_open):
+    connection = connections["default"]
+    nonce = committed().id.rpartition(":")[2]
+    monkeypatch.setattr(connection, "health_check_enabled", True)
+    connection.health_check_done = False
+    if not is_open:
+        connection.close()
+    assert _markers._first_uncommitted(nonce) is None
+    assert (connection.connection is not None, connection.health_check_done) == (is_open, False)
+
+
+@only_postgresql
+def test_serializable_transactions_that_enqueue_do_not_conflict(tables):
+    barrier = threading.Barrier(2, timeout=PATIENCE)
+
+    def view():
+        with contextlib.closing(connections["default"]) as connection, transaction.atomic():
+            connection.cursor().execute("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
+            for _ in range(2):
+                echo.enqueue()
+                barrier.wait()
+
+    with ThreadPoolExecutor() as pool:
+        for future in [pool.submit(view), pool.submit(view)]:
+            future.result()
+    assert (tables[0].exclude(cursor="").count(), run_tasks()) == (4, 4)
+
+
+def test_a_data_migration_can_enqueue_on_a_fresh_database(tmp_path, monkeypatch, markers):
+    (tmp_path / "shop/migrations").mkdir(parents=True)
+    (tmp_path / "shop/migrations/__init__.py").touch()
+    (tmp_path / "shop/migrations/0001_initial.py").write_text(DATA_MIGRATION)
+    monkeypatch.syspath_prepend(tmp_path)
+    with without_table("default"), override_settings(INSTALLED_APPS=["shop", *settings.INSTALLED_APPS]):
+        call_command("migrate", verbosity=0)
+        call_command("migrate", "shop", "zero", fake=True, verbosity=0)
+    assert (markers(), run_tasks()) == ([1, 0], 1)
+
+
+@only_sqlite
+def test_a_locked_sqlite_names_the_setting_that_waits_for_the_lock(server, markers):
+    with contextlib.closing(connections["default"].copy()) as writer, transaction.atomic():
+        markers()
+        writer.cursor().execute("BEGIN IMMEDIATE")
+        with pytest.raises(OperationalError, match="'transaction_mode': 'IMMEDIATE'"):
+            echo.enqueue()
+    assert run_tasks(deferred=True) == 0
+
+
+def test_polling_inside_a_transaction_warns_only_on_sqlite(server, caplog):
+    with transaction.atomic():
+        result = echo.enqueue()
+        until(lambda: refreshed(result) and tasks(server, QUEUE), [("ready", 0)])
+    assert caplog.text.count("cannot write to SQLite") == (connections["default"].vendor == "sqlite")
 
 
 def test_markers_send_no_signals(stack, sweep, markers):

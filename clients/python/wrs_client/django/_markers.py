@@ -43,6 +43,10 @@ NOT_COMMITTED = (
     "The transaction that enqueued this task has not committed within a day: the database {alias!r} has no marker for it. "
     "If it still commits, retry the task."
 )
+SQLITE_IS_LOCKED = (
+    "An enqueue inside a transaction writes a marker, and SQLite does not wait for its write lock after a read. "
+    "Add 'transaction_mode': 'IMMEDIATE' to the OPTIONS of DATABASES[{alias!r}], or enqueue outside atomic()."
+)
 
 
 class MissingTable(ImproperlyConfigured):
@@ -99,6 +103,7 @@ def _marker_id(key: str, alias: str) -> str:
 class NewMarkers:
     """The markers of a task that is being enqueued."""
 
+    fields: dict[str, object]
     key: str = field(default_factory=lambda: get_random_string(KEY_LENGTH))
     aliases: list[str] = field(default_factory=list)
 
@@ -111,8 +116,17 @@ class NewMarkers:
         for alias in self.aliases:
             if not connections[alias].needs_rollback:
                 queue_id = _cached_queue_id(relay, channel, cursor.partition("-")[0])
-                with table(alias) as rows:
-                    rows.filter(id=_marker_id(self.key, alias)).update(queue_id=queue_id, cursor=cursor)
+                self._update(alias, queue_id=queue_id, cursor=cursor)
+
+    def _update(self, alias: str, **changes: str) -> None:
+        marker_id = _marker_id(self.key, alias)
+        with table(alias) as rows:
+            if connections[alias].features.supports_update_conflicts_with_target:
+                # Under PostgreSQL's SERIALIZABLE, the search of an UPDATE conflicts with other transactions' markers.
+                marker = rows.model(id=marker_id, **self.fields, **changes)
+                rows.bulk_create([marker], update_conflicts=True, update_fields=list(changes), unique_fields=["id"])
+            else:
+                rows.filter(id=marker_id).update(**changes)
 
 
 def load_queue_id(relay: Relay, channel: str) -> str:
@@ -128,16 +142,17 @@ def _cached_queue_id(relay: Relay, channel: str, log_id: str) -> str:
 @contextlib.contextmanager
 def insert(transactions: list[Any], backend: str, queue: str, now: int) -> Iterator[NewMarkers]:
     """Publish the task inside this block. An exception removes the markers, so a task whose `enqueue` has raised never runs."""
-    new = NewMarkers()
+    new = NewMarkers({"backend": backend, "queue": queue, "created_at": now, "check_at": now})
     with contextlib.ExitStack() as savepoints:
         for connection in transactions:
             alias = connection.alias
             try:
                 # A transaction that must roll back allows no query. Its task still needs the marker, and never gets it.
                 if not connection.needs_rollback:
-                    fields = {"backend": backend, "queue": queue, "created_at": now, "check_at": now}
-                    savepoints.push(_insert_after_savepoint(alias, id=_marker_id(new.key, alias), **fields))
+                    savepoints.push(_insert_after_savepoint(alias, id=_marker_id(new.key, alias), **new.fields))
             except DatabaseError as error:
+                if error.args[:1] == ("database is locked",) and not getattr(connection, "transaction_mode", None):
+                    error.add_note(SQLITE_IS_LOCKED.format(alias=alias))
                 # A read-only transaction, as on a replica, has nothing to commit.
                 if not is_read_only(error):
                     raise
@@ -184,7 +199,8 @@ def require_commit(relay: Relay, invocation: Invocation, cursor: str | None) -> 
         return
     age = time.time() - (invocation.enqueued_at or 0) / 1000
     if age < TRANSACTION_SECONDS_MAX:
-        log.info("Task %s waits, because its transaction on the database %r has not committed.", cursor, alias)
+        text = "Task %s waits, because the database %r has no marker for it. Its transaction has not committed, or has used another schema."
+        log.warning(text, cursor, alias)
         raise Release(min(max(age / 4, RELEASE_SECONDS_MIN), RELEASE_SECONDS_MAX))
     reason = NOT_COMMITTED.format(alias=alias)
     log.error("Task %s of the queue %s becomes a dead letter. %s", cursor, invocation.queue, reason)
@@ -204,5 +220,13 @@ def _first_uncommitted(nonce: str) -> str | None:
 
 
 def _has_marker(key: str, alias: str) -> bool:
-    with table(alias) as rows:
-        return rows.filter(id=_marker_id(key, alias)).exists()
+    """Leaves the connection as it was, because the task may use the database much later, or never."""
+    connection = connections[alias]
+    was_closed, was_checked = connection.connection is None, connection.health_check_done
+    try:
+        with table(alias) as rows:
+            return rows.filter(id=_marker_id(key, alias)).exists()
+    finally:
+        connection.health_check_done = was_checked
+        if was_closed:
+            connection.close()
