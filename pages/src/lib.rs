@@ -637,7 +637,7 @@ mod tests {
 
     #[test]
     fn a_page_over_the_size_limit_has_no_gzip_variant() {
-        let pages = Site::new(&PageContext { readme_markdown: Some("word ".repeat(250_000)), ..context() });
+        let pages = Site::new(&PageContext { readme_markdown: Some("word ".repeat(300_000)), ..context() });
         assert!(pages.gzip_of(pages.get(Page::Readme)).is_none());
     }
 }

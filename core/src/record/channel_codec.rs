@@ -140,7 +140,9 @@ pub(crate) fn read_attributes(reader: &mut Reader, channel: &mut Channel) -> Opt
     };
     channel.presence = reader.flag()?;
     channel.slow = if reader.flag()? { Slow::Skip } else { Slow::Close };
-    channel.send_buffer = reader.option()?.and_then(|bytes| NonZeroUsize::new(bytes.try_into().unwrap_or(usize::MAX)));
+    if let Some(bytes) = reader.option()? {
+        channel.send_buffer = Some(NonZeroUsize::new(bytes.try_into().unwrap_or(usize::MAX))?);
+    }
     Some(())
 }
 

@@ -41,6 +41,8 @@ const OFFER_FOR: Duration = Duration::from_secs(4);
 /// The least time between two log events of one kind.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
+type ToEvent = fn(Note) -> Event;
+
 /// Why a node stops forwarding.
 enum End {
     Database(String),
@@ -348,7 +350,7 @@ impl Forwarder {
         }
         (self.node.report)(self.metrics);
         let Notes { refused, waiting, unknown, warning } = &mut self.notes;
-        let kinds: [(_, fn(Note) -> Event); 4] = [
+        let kinds: [(_, ToEvent); 4] = [
             (refused, |Note { count, channel, reason }| Event::OutboxRowsRefused { count, channel, reason }),
             (waiting, |Note { count, channel, reason }| Event::OutboxRowsWaiting { count, channel, reason }),
             (unknown, |Note { count, channel, reason }| Event::OutboxOutcomeUnknown { count, channel, reason }),
