@@ -159,7 +159,7 @@ fn fixed_and_invalid_settings_change_nothing() {
         (json!({"presenceState": true}), "400"),
         (json!({"queue": {"attempts": 1}}), "400"),
         (json!({"history": {"size": 0}}), "400"),
-        (json!({"inherit": "perhaps"}), "400"),
+        (json!({"inherit": "perhaps"}), "400 malformed"),
         (json!({"pattern": "pub-sub", "history": true}), "200"),
     ] {
         assert_eq!(patch(&mut app, ROOM, API_TOKEN, &settings), expected, "{settings}");
