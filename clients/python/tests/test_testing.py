@@ -65,7 +65,7 @@ allow = [{ channels = "user:{oid}", may = ["send"] }, { channels = "user:public:
             ada.publish("user:ada", "x")
             with pytest.raises(RelayError, match="escapes are off"):
                 ada.publish("user:public:jos!C3!A9", "x")
-            with pytest.raises(RelayError, match="oid") as refusal:
+            with pytest.raises(RelayError, match="names no user") as refusal:
                 Relay(server.url, server.token("ada")).publish("user:public:1", "x")
             assert refusal.value.status == 401
             server.restart()

@@ -171,7 +171,7 @@ impl<'r> Given<'r> {
     }
 
     /// The names of the table's options, and the text of each.
-    pub(crate) fn texts(&self) -> (Vec<&'static str>, Vec<Option<String>>) {
+    pub(crate) fn texts(&self) -> (SmallVec<&'static str, 20>, SmallVec<Option<String>, 20>) {
         self.table.options().map(|(option, _)| (option.name, self.get(option).string().ok().flatten())).unzip()
     }
 }
