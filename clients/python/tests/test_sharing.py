@@ -72,6 +72,8 @@ class Callers:
 def connect(stack, wrs, monkeypatch):
     """Its calls wait for a request in flight for as long as that takes."""
     monkeypatch.setattr(_sharing, "PATIENCE_SECONDS", 2 * PATIENCE)
+    # On a busy machine, starting thousands of calls keeps the event loop from the first connection.
+    monkeypatch.setattr("wrs_client._http.CONNECT_SECONDS", PATIENCE)
     return lambda kind, retry_for=0: Callers(stack, wrs, kind, retry_for)
 
 
