@@ -98,7 +98,8 @@ impl<'r> Given<'r> {
     }
 
     pub(super) fn add_query(&mut self, query: Query<'r>, other: Other<'_, 'r>) {
-        for (name, value) in query.encoded_pairs() {
+        // Nearly every subscription has this credential, which is no option of any route.
+        for (name, value) in query.encoded_pairs().filter(|(name, _)| *name != "token") {
             if let Err(name) = self.add(&decode_parameter(name), Written::Parameter(value), other) {
                 self.repeated = Some(name);
             }
