@@ -3,6 +3,7 @@
 A runner has its own Python, Node.js, Rust and Go, which are older than the project requires. actionlint does not notice their use.
 """
 
+import functools
 import json
 import re
 import tomllib
@@ -27,15 +28,21 @@ PROGRAMS = {"python": "python3?|pip3?|pipx|uvx?|pytest|twine", "node": "node|npm
 PATH = re.compile(r"[\w.-]+(?:/[\w.-]+)+")
 
 
-def toolchains_used(commands: str, seen: frozenset[str] = frozenset()) -> set[str]:
+@functools.cache
+def toolchains_used(commands: str) -> frozenset[str]:
     """Includes those of the repository's scripts that the commands name. Any mention outside a comment counts as a use."""
-    code = re.sub(r"^\s*#(?!!).*", "", commands, flags=re.MULTILINE)
-    used = {name for name, programs in PROGRAMS.items() if re.search(rf"(?<![\w./-])({programs})(?![\w./=-])", code)}
-    for path in set(PATH.findall(code)) - seen:
-        if (ROOT / path).is_file() and (script := (ROOT / path).read_text(errors="replace")).startswith("#!"):
-            interpreter = script.partition("\n")[0]
-            used |= toolchains_used(script if interpreter.endswith("sh") else interpreter, seen | {path})
-    return used
+    used: set[str] = set()
+    seen: set[str] = set()
+    texts = [commands]
+    while texts:
+        code = re.sub(r"^\s*#(?!!).*", "", texts.pop(), flags=re.MULTILINE)
+        used |= {name for name, programs in PROGRAMS.items() if re.search(rf"(?<![\w./-])({programs})(?![\w./=-])", code)}
+        for path in set(PATH.findall(code)) - seen:
+            seen.add(path)
+            if (ROOT / path).is_file() and (script := (ROOT / path).read_text(errors="replace")).startswith("#!"):
+                interpreter = script.partition("\n")[0]
+                texts.append(script if interpreter.endswith("sh") else interpreter)
+    return frozenset(used)
 
 
 def toolchain_set_up(step: Step) -> tuple[str, str] | None:
