@@ -164,7 +164,7 @@ fn only_a_snapshot_that_is_not_newer_gets_the_advice_to_replace_the_directory() 
 /// as those of the previous release than that release does, which would call them damaged.
 ///
 /// `released_snapshot.txt` has every kind of item as that release writes it. A line has a description, the number of variations that the
-/// release accepts, and the items of one catalogue. Change the file only when you raise `PROTOCOL_MIN`.
+/// release accepts, and the items of one catalogue. The number omits those with a send buffer of 0, which no release writes. Change the file only when you raise `PROTOCOL_MIN`.
 #[test]
 fn what_the_previous_release_cannot_read_needs_a_newer_version() {
     let trailer = export(Catalogue::new()).split_off(1);
