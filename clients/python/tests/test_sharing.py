@@ -212,12 +212,12 @@ def test_namespaces_and_a_limited_number_of_ids_have_their_own_lanes(connect, ki
 @pytest.mark.parametrize("size", [1, 5000, 20_000])
 def test_a_shared_request_has_at_most_16_kib(wrs, connect, kind, size):
     callers, room, count = connect(kind), unique("room"), min(600, 400_000 // size)
-    _, release = callers.block(room)
+    first, release = callers.block(room)
     data = [f"{number}{'é' * (size // 2)}" for number in range(count)]
     calls = [callers.publish(room, each) for each in data]
     until(lambda: callers.waiting() + sum(map(len, callers.gateway.requests)), count + 1)
     release()
-    results(calls)
+    results([first, *calls])
     assert sorted(stored(wrs, room)) == sorted(["first", *data])
     longest = max(map(len, callers.gateway.requests))
     assert longest == 1 if size > 16_384 else (longest > 2 and max(callers.gateway.sizes) <= 16_384)
