@@ -114,7 +114,7 @@ impl<'a> Lease<'a> {
         }
     }
 
-    /// `is_idle` says that no row is in flight, so the claim starts anew.
+    /// `is_idle` says that no row is in flight, so the claim is reset.
     async fn renew(&mut self, is_idle: bool) -> Result<(), End> {
         let now = Instant::now();
         let is_offered = now < self.offer_until && now > self.acquired + OFFER_AFTER;
