@@ -39,7 +39,12 @@ CLIENTS = {
         ["./client"],
         shutil.which("go") and (GO_SOURCES / "src/github.com/gorilla/websocket").is_dir(),
     ),
-    "csharp": ("client.cs", ["mcs", "client.cs"], ["mono", "client.exe"], shutil.which("mcs") and shutil.which("mono")),
+    "csharp": (
+        "client.cs",
+        ["mcs", "-main:MonoEntry", "-out:client.exe", "client.cs", HERE / "mono_entry.cs"],
+        ["mono", "client.exe"],
+        shutil.which("mcs") and shutil.which("mono"),
+    ),
 }
 
 
