@@ -150,8 +150,6 @@ pub static SECTIONS: &[Section] = &[
             page!("commands"),
             page!("pusher"),
             page!("protocols", starts_server: true),
-            page!("bridge", starts_server: true),
-            page!("embedding", starts_server: true),
         ],
     },
     Section {
@@ -163,8 +161,7 @@ pub static SECTIONS: &[Section] = &[
         part: Part::Reference,
         title: "Operations",
         pages: &[
-            page!("scaling"),
-            page!("settings", starts_server: true),
+            page!("scaling", starts_server: true),
             page!("limits"),
             page!("cluster", starts_server: true),
             page!("shared"),
@@ -173,12 +170,17 @@ pub static SECTIONS: &[Section] = &[
             page!("disks"),
             page!("recovery"),
             page!("monitoring"),
-            page!("performance", starts_server: true),
+            page!("performance"),
             page!("platforms", starts_server: true),
             page!("tested"),
             page!("security", at_root: "SECURITY.md"),
             page!("changelog", at_root: "CHANGELOG.md"),
         ],
+    },
+    Section {
+        part: Part::Reference,
+        title: "Tables",
+        pages: &[page!("settings", starts_server: true), page!("command-options"), page!("metrics")],
     },
 ];
 
@@ -192,4 +194,10 @@ pub static SPECIFICATION: &[Page] = &[
     page!("spec/endpoints"),
     page!("spec/clients"),
     page!("spec/conversations"),
+    page!("spec/channels"),
+    page!("spec/tokens"),
+    page!("spec/api"),
+    page!("spec/storage"),
+    page!("spec/monitoring"),
+    page!("spec/sizing"),
 ];

@@ -1,4 +1,4 @@
-//! Benchmarks for wrs. This page is the reference for their options. `docs/performance.md` has the current results.
+//! Benchmarks for wrs. This page is the reference for their options. `benches/README.md` has the current results.
 //!
 //! | Program | Measures |
 //! |---|---|
@@ -197,7 +197,7 @@
 //! | `--post-rate COUNT` | one per user and minute, at least 1,000 | POSTs per second |
 //! | `--backoff-ms MS` | 500, as in `wrs.js` | the longest delay before a user's first retry; it doubles up to 20 seconds |
 //! | `--set NAME=VALUE` | | an environment variable of every node, such as `WRS_DRAIN_TIMEOUT=60000`; repeatable |
-//! | `--charges BOOL` | `true` | whether to add the costs of TLS and the kernel, which `docs/performance.md` lists |
+//! | `--charges BOOL` | `true` | whether to add the costs of TLS and the kernel, which `benches/README.md` lists |
 //! | `--cpu-seconds`, `--memory-mb` | 1,800, 8,000 | limits of each build's run, which then ends with the results so far |
 //! | `--baseline PROGRAM` | none | another build of `million`, which runs first with the same options |
 //! | `--json BOOL` | `false` | prints the results in the form that `--baseline` reads |

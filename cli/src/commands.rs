@@ -3,6 +3,7 @@
 use wrs_core::config::Subcommand;
 
 use crate::grammar::{Command, Grammar};
+use crate::help::help;
 use crate::{
     bench, completions, connect, connections, create, dead, delete, echo, history, hook, jwt, list, manual, operate,
     publish, reply, request, subscribe, token, work,
@@ -60,10 +61,14 @@ pub(crate) fn table() -> Vec<Command> {
     Subcommand::TABLE.iter().map(row).collect()
 }
 
+/// Returns the name and the help text of every command, for the manual.
+pub fn help_texts() -> impl Iterator<Item = (&'static str, String)> {
+    table().into_iter().map(|command| (command.name, help(&command.grammar, "wrs")))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::help::help;
 
     #[test]
     fn every_command_has_help_that_fits_a_small_terminal() {

@@ -114,6 +114,8 @@ use crate::stdio::Output;
 #[doc(hidden)]
 pub use crate::advice::usage_message;
 #[doc(hidden)]
+pub use crate::commands::help_texts;
+#[doc(hidden)]
 pub use crate::happy_eyeballs::first_connected;
 #[doc(hidden)]
 pub use crate::http::call_awaiting_response;

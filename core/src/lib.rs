@@ -10,9 +10,8 @@
 //! yourself, or let [`perform`](host::perform) call one method of your [`Host`](host::Host) for each. A
 //! [`Line`](wire::line::Line) per socket queues the output and handles TLS.
 //!
-//! The manual's page on embedding describes the event loop and lists what a host must guarantee. It is
-//! `docs/embedding.md` in the repository, and every server shows it at `/readme#embedding`. `examples/hosts` has complete
-//! hosts for smol and glommio. The web pages are in the crate `wrs-pages`.
+//! In the repository, `examples/hosts` has complete hosts for smol and glommio. Its README describes the event loop and
+//! lists what a host must guarantee. The web pages are in the crate `wrs-pages`.
 //!
 //! # Guarantees
 //!

@@ -9,7 +9,7 @@ use flate2::write::GzEncoder;
 use super::Asset;
 
 /// Larger bodies are only served uncompressed. A shard compresses a page on its first request, and this bounds that step.
-const GZIP_BYTES_MAX: usize = 1_280 << 10;
+const GZIP_BYTES_MAX: usize = 1 << 20;
 
 /// Returns the asset with a gzip body and an `ETag` of its own. `None` if the body is too large or does not shrink.
 pub(super) fn compress(asset: &Asset) -> Option<Asset> {

@@ -17,6 +17,7 @@ mod openapi;
 mod openapi_errors;
 mod patterns;
 mod screenshots;
+mod tables;
 
 use std::sync::Arc;
 

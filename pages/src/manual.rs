@@ -7,7 +7,7 @@ use pulldown_cmark::{CowStr, Event, Tag, TagEnd};
 use wrs_manual::{Page, Part, SECTIONS, SPECIFICATION, Section};
 
 use super::guide::{self, Guide};
-use super::{escape, screenshots};
+use super::{escape, screenshots, tables};
 
 /// The address that the examples are written for.
 const EXAMPLE_HTTP: &str = "http://127.0.0.1:8080";
@@ -66,7 +66,8 @@ fn link_to(page: &Page) -> String {
 }
 
 fn render_page(page: &Page, http: &str, ws: &str) -> Guide {
-    let mut events = guide::parse(page.markdown);
+    let markdown = page.markdown.to_owned() + &tables::generate(page.name);
+    let mut events = guide::parse(&markdown);
     let contents = guide::anchor_headings(&mut events, &format!("{}/", page.name));
     let mut rendered = Vec::with_capacity(events.len());
     let mut is_link_dropped = false;
@@ -89,7 +90,7 @@ fn render_page(page: &Page, http: &str, ws: &str) -> Guide {
         }
         rendered.push(event);
     }
-    // HTML does not need this end tag, and the manual is close to the largest size that is compressed.
+    // HTML does not need this end tag, and the manual must stay small enough to be compressed.
     Guide { contents, text: guide::to_html(rendered).replace("</td>", "") }
 }
 
@@ -152,6 +153,25 @@ mod tests {
         assert!(page(&text, "guide-migrate").contains("<a href=\"https://docs.bullmq.io/\">BullMQ</a>"));
         assert!(page(&text, "deployment").contains("<p>compose.yml runs"));
         assert_eq!(text.matches("<a ").count(), text.matches("</a>").count());
+    }
+
+    #[test]
+    fn pages_end_with_what_the_program_can_print() {
+        let text = render("https://relay.example", "wss://relay.example").text;
+        for (name, expected) in [
+            (
+                "settings",
+                "<td><code>WRS_MAX_CHANNELS</code><td><code>--max-channels</code> COUNT<td>1000000<td>Maximum",
+            ),
+            ("errors", "<td>429 or 503 <code>too-many-channels</code><td>The user has reached"),
+            ("errors", "<a href=\"#expiry/at-the-limit\">is full</a>"),
+            ("metrics", "<td><code>wrs_connections_accepted_total</code><td>Sockets accepted."),
+            ("metrics", "<code>wrs_queue_tasks</code>"),
+            ("command-options", "<h2 id=\"command-options/wrs-tasks\">"),
+            ("command-options", "--state STATE"),
+        ] {
+            assert!(page(&text, name).contains(expected), "{name} lacks {expected}");
+        }
     }
 
     #[test]

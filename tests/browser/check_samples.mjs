@@ -33,7 +33,7 @@ const PROGRESS = { encode: (progress) => JSON.stringify({ progress }), pattern: 
 // only `reconnects`, or stays closed.
 const README = ['README.md', 'Add users and jobs'];
 const QUICKSTART = ['docs/quickstart.md', 'Connect from a browser'];
-const HTMX = ['docs/subscribe.md', 'htmx'];
+const HTMX = ['examples/htmx/README.md'];
 const SAMPLES = Object.entries({
   'the README\'s chat': { source: README, consoleOf: README, channel: 'room:lobby', resumes: true },
   'the README\'s job': { source: README, blocks: [0, 1], consoleOf: README, channel: JOB, format: PROGRESS, resumes: true },

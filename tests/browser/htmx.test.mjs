@@ -9,7 +9,7 @@ import { eventually, startBrowser, withoutChromium } from './browser.mjs';
 import { startNode } from './node_of_wrs.mjs';
 
 const read = (path) => readFileSync(new URL(path, import.meta.url), 'utf8');
-const MANUAL = read('../../docs/subscribe.md');
+const MANUAL = read('../../examples/htmx/README.md');
 const VERSIONS = {
   2: {
     example: /```html\n(<ul hx-ext[^`]*)```/,

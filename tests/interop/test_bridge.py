@@ -382,7 +382,7 @@ def test_invalid_data_from_the_broker_ends_only_its_connection(stack: ExitStack,
 
 @pytest.mark.parametrize(("system", "language", "port"), [("nats", "python", "4222"), ("redis", "sh", "6379")])
 def test_the_samples_of_the_manual(stack: ExitStack, wrs: str, system: str, language: str, port: str) -> None:
-    samples = dict(re.findall(r"^```(\w+)\n(.*?)^```$", (ROOT / "docs/bridge.md").read_text(), re.MULTILINE | re.DOTALL))
+    samples = dict(re.findall(r"^```(\w+)\n(.*?)^```$", (ROOT / "examples/bridge/README.md").read_text(), re.MULTILINE | re.DOTALL))
     broker = Broker(stack, system)
     config = tomllib.loads(samples["toml"] if system == "nats" else samples["toml"].replace('"both"', '"in"'))
     relay = Relay(stack, wrs, broker.url, {}, WRS_NAMESPACES=json.dumps(config["namespaces"]))

@@ -99,7 +99,7 @@ def manifests(overlay):
 
 
 def shell_block(page, containing):
-    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs" / page).read_text(), re.DOTALL)
+    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
     return next(block for block in blocks if containing in block)
 
 
@@ -168,7 +168,7 @@ def test_compose_creates_its_secrets_requires_the_api_token_and_stores_data(bina
     assert {path.name: path.read_text() for path in volume.iterdir() if path.stat().st_mode & 0o004} == secrets
 
     settings = {name: str(value or "") for name, value in nodes[0]["environment"].items()}
-    settings["WRS_NAMESPACES"] = shell_block("deployment.md", "WRS_NAMESPACES=").split("'")[1]
+    settings["WRS_NAMESPACES"] = shell_block("deploy/README.md", "WRS_NAMESPACES=").split("'")[1]
     node = check_recipe(binary, start, settings, {"/run/secrets": volume, "/data": tmp_path / "data"}, token)
     signer = {"WRS_JWT_SECRET_FILE": str(volume / "jwt-secret")}
     jwt = subprocess.run([binary, "jwt", "ada"], env=signer, capture_output=True, text=True, check=True).stdout.strip()
@@ -176,7 +176,7 @@ def test_compose_creates_its_secrets_requires_the_api_token_and_stores_data(bina
 
     readme = (ROOT / "README.md").read_text()
     header = re.search(r"`(-H .*)`", readme)[1]
-    for sample in (re.search(r"^curl .*", readme, re.MULTILINE)[0] + f" {header}", shell_block("deployment.md", "curl -H")):
+    for sample in (re.search(r"^curl .*", readme, re.MULTILINE)[0] + f" {header}", shell_block("deploy/README.md", "curl -H")):
         local = re.sub(r"http://[\w.]+:8080", node.http, sample)
         created = json.loads(subprocess.run(["bash", "--norc", "-c", local], cwd=tmp_path, capture_output=True, check=True).stdout)
         with websockets.sync.client.connect(f"{node.ws}/channels/{created['data']['id']}/connect?token={created['token']}") as client:
@@ -186,7 +186,7 @@ def test_compose_creates_its_secrets_requires_the_api_token_and_stores_data(bina
 
 def test_the_systemd_unit_requires_the_api_token_and_stores_data(binary, start, tmp_path):
     etc, credentials = tmp_path / "etc", tmp_path / "credentials"
-    command = shell_block("deployment.md", "wrs init").replace("/etc/wrs", str(etc)).split()
+    command = shell_block("docs/deployment.md", "wrs init").replace("/etc/wrs", str(etc)).split()
     subprocess.run([binary, *command[1:]], capture_output=True, check=True)
     unit = (ROOT / "docs/deployment.md").read_text().split("```ini")[1].split("```")[0]
     credentials.mkdir()
@@ -215,7 +215,7 @@ def test_kubernetes_manifests_require_the_api_token(binary, start, tmp_path, ove
     assert {"WRS_SEEDS", "WRS_CLUSTER_SECRET_FILE"} <= set(settings)
     assert ("WRS_DATA_DIR" in settings, "volumeClaimTemplates" in nodes) == (durable,) * 2
     (secrets,) = nodes["template"]["spec"]["volumes"]
-    command = shell_block("deployment.md", f"create secret generic {secrets['secret']['secretName']} ")
+    command = shell_block("deploy/kubernetes/README.md", f"create secret generic {secrets['secret']['secretName']} ")
     (tmp_path / secrets["name"]).mkdir()
     for key in re.findall(r"--from-literal=([\w-]+)=", command):
         (tmp_path / secrets["name"] / key).write_text(key * 8)
@@ -273,7 +273,7 @@ def test_kubernetes_relays_require_the_api_token_and_share_channels(binary, star
     (container,) = pod["spec"]["containers"]
     assert container["image"] == manifests("base")["StatefulSet", "wrs"]["spec"]["template"]["spec"]["containers"][0]["image"]
 
-    keys = re.findall(r"--from-literal=([\w-]+)=", shell_block("deployment.md", "create secret generic wrs-shared "))
+    keys = re.findall(r"--from-literal=([\w-]+)=", shell_block("deploy/kubernetes/README.md", "create secret generic wrs-shared "))
     engine = Broker(stack, "redis", "--maxmemory", "256mb")
     values = {"api-token": "api-token" * 8, "jwt-secret": "jwt-secret" * 8, "engine": engine.url}
     secrets = [({"secretKeyRef": {"name": "wrs-shared", "key": key}}, values[key]) for key in keys]

@@ -24,6 +24,7 @@ from websockets.sync.client import connect
 
 HERE = pathlib.Path(__file__).resolve().parent
 DOCS = HERE.parents[1] / "docs"
+PROXY_FILES = "../deploy/proxies.md"
 SOON = 20
 # Where Debian's package golang-github-gorilla-websocket-dev puts its source.
 GO_SOURCES = pathlib.Path("/usr/share/gocode")
@@ -206,7 +207,8 @@ def site(stack, tmp_path):
 
 def nginx(site, server, below, grpc=False):
     """The page's file as it is; below a path, the location that it shows stands in place of its own."""
-    whole, location, for_grpc = examples("proxies.md", "nginx")
+    [whole] = examples("proxies.md", "nginx")
+    location, for_grpc = examples(PROXY_FILES, "nginx")
     if grpc:
         whole = whole.replace("    listen 443 ssl;\n", for_grpc)
     if below:
@@ -240,7 +242,7 @@ def line_per_node(text, servers):
 
 
 def caddy(site, server, below, grpc=False, others=()):
-    options, *files, for_grpc = examples("proxies.md", "caddy")
+    options, *files, for_grpc = examples(PROXY_FILES, "caddy")
     whole = files[below].replace("    reverse_proxy", f"{for_grpc}    reverse_proxy") if grpc else files[below]
     # A certificate of its own, since nobody on the internet vouches for this machine.
     certificate = f"tls {site.folder}/chain.pem {site.folder}/relay.key"
@@ -252,7 +254,7 @@ def caddy(site, server, below, grpc=False, others=()):
 
 
 def haproxy(site, server, below, grpc=False, others=()):
-    whole, path, for_grpc = examples("proxies.md", "haproxy")
+    whole, path, for_grpc = examples(PROXY_FILES, "haproxy")
     if grpc:
         front, back = for_grpc.split("\n\n")
         whole = re.sub(r"^    bind .*$", lambda _: front, whole, flags=re.MULTILINE) + back
@@ -265,7 +267,7 @@ def haproxy(site, server, below, grpc=False, others=()):
 
 
 def traefik(site, server, below, grpc=False, others=()):
-    static, routes, path, grpc_static, grpc_routes = examples("proxies.md", "yaml")
+    static, routes, path, grpc_static, grpc_routes = examples(PROXY_FILES, "yaml")
     if below:
         routes = routes[: routes.index("      rule: ")] + path
     # By default, Traefik asks its makers for the latest version.
@@ -348,8 +350,7 @@ def test_the_way_to_a_guarded_relay_behind_nginx(binary, run, tmp_path):
     installed("nginx")
     # With the user id 0, nginx would switch to a user that the namespace does not have.
     isolated = unshared("--map-user=1000", "--map-group=1000", "--keep-caps", "--pid", "--kill-child")
-    text = (DOCS / "proxies.md").read_text(encoding="utf-8")
-    prepare, serve, talk = re.findall(r"^```sh\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+    prepare, serve, talk = examples(PROXY_FILES, "sh")
     (tmp_path / "relay.conf").write_text(examples("proxies.md", "nginx")[0])
     refused = "curl -s --cacert /etc/ssl/relay.pem -d pattern=echo https://relay.example/channels"
     [settings] = examples("proxies.md", "toml", "Configure wrs")
@@ -367,8 +368,8 @@ def test_the_way_to_a_guarded_relay_behind_nginx(binary, run, tmp_path):
 
 def test_alerts_and_dashboard_ask_for_figures_that_there_are(server):
     folder = DOCS.parent / "deploy" / "monitoring"
-    asked = "".join((folder / name).read_text(encoding="utf-8") for name in ("alerts.yml", "dashboard.json"))
-    asked += (DOCS / "monitoring.md").read_text(encoding="utf-8")
+    asked = "".join((folder / name).read_text(encoding="utf-8") for name in ("alerts.yml", "dashboard.json", "README.md"))
+    asked += "".join((DOCS / page).read_text(encoding="utf-8") for page in ("monitoring.md", "spec/monitoring.md"))
     names = set(re.findall(r"\b(?:wrs|process)_[a-z_]+\b", asked))
     told = requests.get(f"{server.http}/metrics", timeout=SOON).text
     assert len(names) > 20 and names <= set(re.findall(r"^# TYPE (\S+)", told, re.MULTILINE)), names

@@ -111,13 +111,16 @@ def test_a_client_of_every_protocol_shares_one_channel_on_three_nodes(each_binar
             others.logged(f"{client} got {name}\n")
 
 
+SAMPLES = "../examples/protocols/README.md"
+
+
 @pytest.fixture(scope="module")
 def sample_server(binary, tmp_path_factory):
-    """The server of protocols.md on free ports, and what to replace in the samples for it."""
+    """The server of examples/protocols on free ports, and what to replace in the samples for it."""
     config = tmp_path_factory.mktemp("samples") / "wrs.toml"
     with ExitStack() as stack:
         subprocess.run([binary, "init", config.parent], capture_output=True, check=True)
-        [settings] = examples("protocols.md", "toml")
+        [settings] = examples(SAMPLES, "toml")
         config.write_text(re.sub(r":900\d", ":0", settings).replace("6379", Broker(stack, "redis").port))
         server = Process(stack, [binary, "--config", config, "--port-api", "0", "--port-node", "0"], {})
         rights = "room:*,tunnel:*"
@@ -144,7 +147,7 @@ def test_the_samples_of_a_page_work(sample_server, heading, expected, tmp_path):
     installed("grpcurl")
     (tmp_path / "node_modules").symlink_to(HERE / "node_modules")
     runners = {"js": ["node", "--input-type=module", "-e"], "sh": ["bash", "-ec"], "python": [sys.executable, "-c"]}
-    samples = [(runners[language], sample) for language in runners for sample in examples("protocols.md", language, heading)]
+    samples = [(runners[language], sample) for language in runners for sample in examples(SAMPLES, language, heading)]
     output = ""
     for runner, sample in samples:
         sample = re.sub("|".join(map(re.escape, sample_server)), lambda found: sample_server[found[0]], sample)

@@ -287,7 +287,7 @@ def test_new_clients_connect_while_one_of_two_nodes_stops(
     binary: str, stack: contextlib.ExitStack, tmp_path_factory: pytest.TempPathFactory, section: str
 ) -> None:
     settings = {"WRS_AUTH_TOKEN": API_TOKEN, "WRS_TRUSTED_PROXIES": "127.0.0.1", "WRS_SHARDS": "1"}
-    for key, value in tomllib.loads("".join(examples("proxies.md", "toml", section))).items():
+    for key, value in tomllib.loads("".join(examples("../deploy/proxies.md", "toml", section))).items():
         settings[f"WRS_{key.upper().replace('-', '_')}"] = value
     redis = Broker(stack, "redis")
     stopping, other = (shared_relays.Relay(stack, binary, redis.url, **settings) for _ in range(2))

@@ -1,4 +1,4 @@
-"""Follows docs/scaling.md from the file of `wrs init` to a cluster, and then to relays beside it, while the README's application runs.
+"""Follows docs/scaling.md from the file of `wrs init` to a cluster, and deploy/move-to-relays.md from there, while the README's application runs.
 
 Only addresses and placeholders are replaced. With WRS_TEST_NIGHTLY, the test also waits up to a minute for the next run of its schedule.
 """
@@ -26,6 +26,7 @@ WORKERS = {"python": [sys.executable, str(PROGRAMS / "worker.py")], "node": ["no
 PYTHON_PACKAGE = {"PYTHONPATH": str(ROOT / "clients/python")}
 README = ("../README.md", "Add users and jobs")
 README_URL = "http://127.0.0.1:8080"
+TO_RELAYS = ("../deploy/move-to-relays.md", "From a cluster to relays")
 SHARED = ("room", "user", "stream")
 QUEUES = ("jobs:export", "jobs:reports", "jobs:python", "jobs:node")
 # What a page finally shows for each kind of job.
@@ -47,8 +48,8 @@ class Step:
 
 
 class Steps:
-    def __init__(self, heading: str) -> None:
-        [section] = [part for part in (DOCS / "scaling.md").read_text().split("\n## ") if part.startswith(f"{heading}\n")]
+    def __init__(self, page: str, heading: str) -> None:
+        [section] = [part for part in (DOCS / page).read_text().split("\n## ") if part.startswith(f"{heading}\n")]
         self.remaining: list[str] = re.findall(r"^\d+\. .*(?:\n .*)*", section, re.MULTILINE)
 
     @contextmanager
@@ -181,13 +182,13 @@ def without_table(config: str, name: str) -> str:
 
 
 def with_shared_namespaces(config: str) -> str:
-    [stream] = examples("scaling.md", "toml", "From a cluster to relays")
+    [stream] = examples(TO_RELAYS[0], "toml", TO_RELAYS[1])
     config = re.sub(r"^\[namespaces\.(room|user)\]\n", r"\g<0>shared = true\n", config, flags=re.MULTILINE)
     return f"{without_table(config, 'namespaces.stream')}\n{stream}"
 
 
 def grow_to_a_cluster(nodes: list[Machine]) -> None:
-    steps, first = Steps("From one node to a cluster"), nodes[0]
+    steps, first = Steps("scaling.md", "From one node to a cluster"), nodes[0]
     with steps.next() as step:
         [lines] = examples("cluster.md", "toml", "Run on several machines")
         for name, node in zip(("one", "two", "three"), nodes, strict=True):
@@ -272,6 +273,22 @@ def check_schedule(application: Application) -> None:
     assert (due >= application.first_run) <= added <= (application.schedule()["next"] - application.first_run) // MINUTE_MS
 
 
+def test_a_node_becomes_three_on_one_machine(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
+    machine = Machine(stack, binary, tmp_path / "node")
+    machine.run("wrs init")
+    machine.start()
+    machine.wait_for("wrs health")
+    machine.run("wrs pub jobs:export kept")
+    machine.server.stop(signal.SIGTERM)
+
+    ports = {str(port): reserve_port(stack) for port in (8080, 8081, 8082, 4000, 4001, 4002)}
+    [sample] = examples("scaling.md", "sh", "From one node to a cluster")
+    script = f"{sample}wrs tasks list jobs:export --url http://127.0.0.1:8082\nwait\n"
+    script = re.sub("|".join(ports), lambda port: str(ports[port[0]]), script)
+    shell = machine.spawn("bash", "-c", f'wrs() {{ "$PROGRAM" "$@"; }}\n{script}', PROGRAM=os.path.abspath(binary), WRS_SHARDS="1")
+    shell.logged(r"\bready\b.*\bkept\n", 2 * PATIENCE)
+
+
 def test_the_application_of_the_readme_grows_to_a_cluster_and_then_to_relays(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
     nodes = [Machine(stack, binary, tmp_path / f"node-{number}") for number in range(3)]
     relays = [Machine(stack, binary, tmp_path / f"relay-{number}") for number in range(2)]
@@ -288,7 +305,7 @@ def test_the_application_of_the_readme_grows_to_a_cluster_and_then_to_relays(sta
 
     grow_to_a_cluster(nodes)
     streams |= application.add_jobs("cluster")
-    steps = Steps("From a cluster to relays")
+    steps = Steps(*TO_RELAYS)
     add_engine(stack, steps, nodes)
     share_namespaces(steps, nodes, application)
     start_relays(steps, first, relays)

@@ -28,7 +28,7 @@ impl Charges {
         tls_memory: 0,
     };
 
-    /// The costs of a release build of `wrs` over loopback. `docs/performance.md` says how each was measured.
+    /// The costs of a release build of `wrs` over loopback. `benches/README.md` says how each was measured.
     pub const MEASURED: Charges = Charges {
         accept: 10_000,
         socket: 27_000,

@@ -1,6 +1,6 @@
 //! The machine-readable error codes of all protocols.
 //!
-//! An error can carry only a code from this table. The errors in the OpenAPI document and the tables in `docs/errors.md` are
+//! An error can carry only a code from this table. The errors in the OpenAPI document and the tables in the manual are
 //! generated from it. Released codes keep their spelling.
 
 use serde::{Serialize, Serializer};

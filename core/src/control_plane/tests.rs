@@ -164,7 +164,7 @@ fn joining_needs_force_where_channels_or_a_cluster_would_be_lost() {
     sim.run_for(millis(20));
     assert_eq!(sim.nodes[&b].responses[&ticket], Err(Refused::WouldLoseChannels));
     let ticket = join(&mut sim, b, a, true);
-    // Permitted by docs/cluster.md#join-manually: a forced join loses the node's channels.
+    // Permitted by docs/spec/cluster.md#join-manually: a forced join loses the node's channels.
     sim.created.clear();
     sim.converge_within(millis(6_000));
     assert_eq!(sim.nodes[&b].responses[&ticket], Ok(Done::Joined));

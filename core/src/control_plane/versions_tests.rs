@@ -121,7 +121,7 @@ fn an_older_node_and_a_newer_change_are_never_both_accepted() {
             }
             other => panic!("seed {seed}: {other:?}"),
         }
-        // Permitted by docs/cluster.md#join-manually: a join can fail, which leaves the node outside the cluster.
+        // Permitted by docs/spec/cluster.md#join-manually: a join can fail, which leaves the node outside the cluster.
         sim.check_nothing_lost_except(older);
     }
     assert!(let_in > 2 && refused > 2, "{let_in} {refused}");

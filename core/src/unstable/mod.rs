@@ -23,7 +23,7 @@ export! {
     errors = base::error_code { ERROR_CODES, ErrorDescription }
     id = base::id { ChannelId, ClientId, NodeId, NodeSession }
     members = model::members { Member, Members, NodeChange }
-    metrics = telemetry::metrics { Counter, Gauge }
+    metrics = telemetry::metrics { Counter, Gauge, Metrics }
     name = base::name { explain_invalid, invalid_rest }
     owner = broker::router::owner { owner_shard }
     pattern = model::pattern { Messages, Pattern, To, envelope, words }

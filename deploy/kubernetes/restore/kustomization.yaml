@@ -1,4 +1,4 @@
-# Creates the volume of wrs-0, and a pod that restores a backup into it. Follow "Back up and restore" in docs/deployment.md.
+# Creates the volume of wrs-0, and a pod that restores a backup into it. Follow "Back up and restore" in deploy/kubernetes/README.md.
 # Afterwards, delete only the pod. `kubectl delete --kustomize` would delete the restored volume too.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

@@ -157,7 +157,7 @@ impl Checker {
     }
 
     pub(super) fn on_message(&mut self, generation: u64, channel: ChannelKey, cursor: Cursor, id: u64) {
-        // Permitted by docs/recovery.md#restore: tasks keep their cursors.
+        // Permitted by docs/spec/storage.md#restore: tasks keep their cursors.
         if channel != QUEUE || generation == 1 {
             self.on_log(generation, channel, cursor.log);
         }

@@ -75,7 +75,7 @@ impl Checker {
                 self.on_added(task, groups[0].group.clone(), identity);
             }
             (Operation::Nack(_), Ok(_)) => self.confirmed_nacks += 1,
-            // Permitted by docs/errors.md#work-queues: `queue-full`, `lease-lost`, `no-task` and `not-waiting`.
+            // Permitted by docs/errors.md#error-codes: `queue-full`, `lease-lost`, `no-task` and `not-waiting`.
             (Operation::Append(_), Err(Refusal::StorageFull | Refusal::QueueFull))
             | (Operation::Nack(_), Err(Refusal::LeaseLost))
             | (Operation::Run(_), Ok(_) | Err(Refusal::NoTask | Refusal::NotWaiting))

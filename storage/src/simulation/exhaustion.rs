@@ -97,7 +97,7 @@ fn excess(world: &mut World, id: u64) -> Option<String> {
         names.map(|name| node.disk.open(name).unwrap().size().unwrap())
     };
     let (table_bytes, listed_bytes) = (file_sizes("table-").sum(), partition.inspect().unwrap().table_bytes);
-    // Permitted by docs/recovery.md#erase-deleted-data: deleted data stays in tables and logs, and a history keeps hidden messages.
+    // Permitted by docs/spec/storage.md#erase-deleted-data: deleted data stays in tables and logs, and a history keeps hidden messages.
     let limits = [
         ("tables that the manifest does not list", table_bytes, listed_bytes),
         // Half of a table may be garbage, and the small blocks of a simulation have large indexes.

@@ -99,7 +99,7 @@ impl Operator {
             return false;
         }
         let (before, has_data) = (self.world.founding, self.current_data(id).is_some());
-        // Permitted by docs/recovery.md#recover-the-storage: a node with data may continue without the members that are down.
+        // Permitted by docs/spec/storage.md#recover-the-storage: a node with data may continue without the members that are down.
         let consulted = self.world.ids().into_iter().filter(|other| !has_data || self.is_live(*other));
         let held: Messages = consulted.filter_map(|other| self.current_data(other)).flatten().collect();
         let promised = &held & &self.world.clients.checker.expected();
@@ -113,7 +113,7 @@ impl Operator {
         // A node whose session has expired still serves its own clients here, until it hears of the recovery.
         self.world.run_for(self.world.view_delay_max + self.world.network.delay_max + 1);
         let kept = read(&self.world.nodes[&id].disk.copy()).map(|(_, messages)| messages).unwrap_or_default();
-        // Permitted by docs/recovery.md#recover-the-storage: `--discard-data` continues with what this node has.
+        // Permitted by docs/spec/storage.md#recover-the-storage: `--discard-data` continues with what this node has.
         assert!(discards_data || promised.is_subset(&kept), "the recovery has left {:?} behind", &promised - &kept);
         self.world.clients.checker.expect_only(&kept);
         true

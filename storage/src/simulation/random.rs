@@ -154,7 +154,7 @@ pub(super) fn run(seed: u64) {
     world.heal();
     // Reopening after a full disk, and a transfer that has lost a message, wait longer than an election.
     let is_delayed = world.count_log("is closed until") + world.count_log("copying") > 0;
-    // Permitted by docs/disks.md#replicas: a replica is unavailable while it is out of space or being copied.
+    // Permitted by docs/spec/storage.md#replicas: a replica is unavailable while it is out of space or being copied.
     world.wait_for_write(if is_delayed { 45_000 } else { 10_000 });
     if let Some(id) = leaving(&world) {
         // A leader that retains no log cannot continue from a copy, unless nothing was written during it.

@@ -495,10 +495,10 @@ impl Shard {
                 checker.refused += 1
             }
             (Operation::Ack(lease), _, Ok(_)) => checker.on_ack_confirmed(generation, now, lease),
-            // Permitted by docs/errors.md#work-queues: `lease-lost` for a nack after its lease has ended.
+            // Permitted by docs/errors.md#error-codes: `lease-lost` for a nack after its lease has ended.
             (Operation::Nack(_), _, Ok(_) | Err(Refusal::LeaseLost))
             | (Operation::Delete | Operation::Configure { .. }, _, Ok(_)) => {}
-            // Permitted by docs/errors.md#work-queues: `lease-lost` or `unknown-task` for a lease from before a recovery.
+            // Permitted by docs/errors.md#error-codes: `lease-lost` or `unknown-task` for a lease from before a recovery.
             (Operation::Ack(_) | Operation::Nack(_), _, Err(Refusal::LeaseLost | Refusal::Foreign))
                 if generation > 1 => {}
             (operation, _, result) => panic!("{operation:?} has the result {result:?}"),

@@ -89,11 +89,11 @@ impl GroupChecker {
                     self.add(Cursor { offset, ..end }, ids(&message.frame.0)[0]);
                 }
             }
-            // Permitted by docs/errors.md#work-queues: `no-task` for the cancel of a task that is gone.
+            // Permitted by docs/errors.md#error-codes: `no-task` for the cancel of a task that is gone.
             (Operation::Ack(Lease { task, .. }), Ok(_)) | (Operation::Cancel(task), Ok(_) | Err(Refusal::NoTask)) => {
                 self.deleted_at.entry(task).or_insert(now);
             }
-            // Permitted by docs/errors.md#work-queues: `lease-lost` for a nack or a release after its lease has ended.
+            // Permitted by docs/errors.md#error-codes: `lease-lost` for a nack or a release after its lease has ended.
             (Operation::Append(_), Err(Refusal::StorageFull))
             | (Operation::Nack(_) | Operation::GiveBack { .. }, Ok(_) | Err(Refusal::LeaseLost)) => {}
             (operation, result) => panic!("{operation:?} has the result {result:?}"),

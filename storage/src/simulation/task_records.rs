@@ -66,7 +66,7 @@ impl Run {
             match reply {
                 Reply::Written(_, Ok(Written::Appended(task))) => _ = self.added.insert(task),
                 Reply::Written(Operation::Cancel(task), Ok(_)) => _ = self.cancelled.insert(task),
-                // Permitted by docs/errors.md#work-queues: `no-task` for the cancel of a task that is gone.
+                // Permitted by docs/errors.md#error-codes: `no-task` for the cancel of a task that is gone.
                 Reply::Written(Operation::Append(_), Err(Refusal::StorageFull))
                 | Reply::Written(Operation::Cancel(_), Err(Refusal::NoTask))
                 | Reply::Written(Operation::AckWithResult(..), Ok(_)) => {}

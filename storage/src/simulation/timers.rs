@@ -184,7 +184,7 @@ impl Run {
                 assert!(due <= after || due > *created && runs.insert(due), "{name} repeats or catches up {due}");
                 self.runs += u64::from(due > after);
             }
-            // Permitted by docs/errors.md#work-queues: `lease-lost` for a nack or a release after its lease has ended.
+            // Permitted by docs/errors.md#error-codes: `lease-lost` for a nack or a release after its lease has ended.
             (Operation::Nack(_) | Operation::Postpone { .. }, Err(Refusal::LeaseLost), _)
             | (Operation::Append(_), Ok(Written::Outdated | Written::OfferAgain), _)
             | (Operation::Append(_) | Operation::Schedule(_), Err(Refusal::StorageFull), _)

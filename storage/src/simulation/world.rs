@@ -482,7 +482,7 @@ impl World {
     fn check_refusals(&self, id: u64, responses: &[Response]) {
         let is_full =
             |response: &Response| matches!(response, Response::Written { result: Err(Refusal::StorageFull), .. });
-        // Permitted by docs/errors.md#storage-and-operations: `storage-full` if a disk or `max-storage` is full.
+        // Permitted by docs/errors.md#error-codes: `storage-full` if a disk or `max-storage` is full.
         let may_be_full = self.has_limited_disk || (self.bytes_max)(id) < BYTES_MAX;
         assert!(may_be_full || !responses.iter().any(is_full), "node {id} refuses a write although there is room");
     }
@@ -540,7 +540,7 @@ impl World {
 
     fn on_status(&mut self, id: u64, status: Status) {
         let (node, health, leadership) = (self.node(id), status.health, status.leadership);
-        // Permitted by docs/disks.md#replicas: a replica whose file is corrupt or missing is `damaged`.
+        // Permitted by docs/spec/storage.md#replicas: a replica whose file is corrupt or missing is `damaged`.
         assert!(health != Health::Damaged || node.may_be_damaged, "node {id} is damaged");
         let previous = std::mem::replace(&mut node.process.as_mut().unwrap().status, status);
         if (previous.health, previous.leadership) != (health, leadership) {

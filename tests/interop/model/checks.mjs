@@ -49,7 +49,7 @@ function* checkPublishes(record) {
 function* checkPublishOrder({ publishes, ledger }) {
   const last = new Map();
   for (const { by, channel, data, key, user, result } of publishes) {
-    // Permitted by docs/errors.md#storage-and-operations: an unconfirmed message may be stored after later ones.
+    // Permitted by docs/errors.md#error-codes: an unconfirmed message may be stored after later ones.
     if (!['page', 'join', 'node'].includes(by) || key || !result || result.error) continue;
     const cursor = result.cursor ?? (!ledger.hasLostData && ledger.messages(channel).find((message) => message.data === data)?.cursor);
     if (!cursor) continue;

@@ -29,7 +29,7 @@ pub fn scenario(test: fn(&Runtime)) {
 
 /// Runs a [`scenario`] on the selected server, and then on the example host of the same runtime.
 ///
-/// Use it for the patterns without storage, and for what a host must guarantee according to `docs/embedding.md`.
+/// Use it for the patterns without storage, and for what a host must guarantee according to `examples/hosts/README.md`.
 pub fn scenario_with_example_host(test: fn(&Runtime)) {
     scenario(test);
     scenario_on_example_host(test);

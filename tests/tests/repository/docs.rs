@@ -1,6 +1,6 @@
-//! Checks that links between Markdown files resolve, and that the generated pages match the program.
+//! Checks that links between Markdown files resolve, and that the index matches the table of contents.
 //!
-//! `WRS_REWRITE=1` regenerates `docs/README.md`, `docs/settings.md`, and the tables of codes in `docs/errors.md`.
+//! `WRS_REWRITE=1` regenerates `docs/README.md`.
 
 // Tests report failures by panicking.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
@@ -8,20 +8,7 @@
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
-use wrs_core::unstable::errors::ERROR_CODES;
-use wrs_core::unstable::settings::{aliases, settings};
 use wrs_manual::SECTIONS;
-
-const SETTINGS_INTRODUCTION: &str = "# Settings
-
-Each setting is a flag, an environment variable, and a key of the [configuration file](configuration.md). The key is the long flag without
-its dashes. A flag overrides a variable, which overrides the file. An empty value is treated as unset, and no setting is required. If a value
-is invalid, the program prints a one-line error and exits with code 2. `wrs settings` prints this list.
-
-Whitespace and quotes around a value are ignored. BYTES accepts units (`64KiB`, `64K`, `10MB`). Durations accept units too (`500ms`, `10s`,
-`5m`, `2h`, `1d`). **TIME needs a [unit](api.md#durations), and MS is in milliseconds unless it has one.** Separate list items with spaces or commas. Flags shown
-without a value are booleans, and also accept `true`/`false`, `yes`/`no`, `on`/`off` or `1`/`0`.
-";
 
 const INDEX_INTRODUCTION: &str = "# Manual
 
@@ -59,48 +46,6 @@ fn index_page() -> String {
     index
 }
 
-/// Generates the expected contents of `docs/settings.md`.
-fn settings_page() -> String {
-    let mut page = SETTINGS_INTRODUCTION.to_owned();
-    let mut last = "";
-    for setting in settings() {
-        if setting.heading != last {
-            last = setting.heading;
-            write!(page, "\n## {last}\n\n| Variable | Flag | Default | Meaning |\n|---|---|---|---|\n").unwrap();
-        }
-        let code = |names: Vec<&str>| names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
-        let value = if setting.placeholder.is_empty() { "" } else { " " };
-        let flags = code(setting.flags.iter().map(String::as_str).collect());
-        let row = [
-            code(setting.variables),
-            format!("{flags}{value}{}", setting.placeholder),
-            setting.default.to_owned(),
-            setting.meaning.to_owned(),
-        ];
-        writeln!(page, "| {} |", row.map(|cell| cell.replace('|', "\\|").replace('*', "\\*")).join(" | ")).unwrap();
-    }
-    page += "\n## Aliases\n\nThese spellings are also accepted.\n\n| Alias | Same as |\n|---|---|\n";
-    for (alias, name) in aliases() {
-        writeln!(page, "| `{alias}` | `{name}` |").unwrap();
-    }
-    page
-}
-
-/// Generates the expected contents of `docs/errors.md`. The text above the codes is written by hand.
-fn errors_page() -> String {
-    const HEADING: &str = "## Error codes\n";
-    let current = std::fs::read_to_string(root().join("docs/errors.md")).unwrap();
-    let mut page = current.split_once(HEADING).expect(HEADING).0.to_owned() + HEADING;
-    for section in ERROR_CODES.chunk_by(|one, next| one.heading == next.heading) {
-        write!(page, "\n### {}\n\n| Error | Cause |\n|---|---|\n", section[0].heading).unwrap();
-        for error in section {
-            let statuses: Vec<String> = error.statuses.iter().map(u16::to_string).collect();
-            writeln!(page, "| {} `{}` | {} |", statuses.join(" or "), error.code, error.cause).unwrap();
-        }
-    }
-    page
-}
-
 fn assert_up_to_date(name: &str, expected: &str) {
     let path = root().join(name);
     if std::env::var_os("WRS_REWRITE").is_some() {
@@ -113,16 +58,6 @@ fn assert_up_to_date(name: &str, expected: &str) {
 #[test]
 fn the_index_is_up_to_date() {
     assert_up_to_date("docs/README.md", &index_page());
-}
-
-#[test]
-fn the_settings_page_is_up_to_date() {
-    assert_up_to_date("docs/settings.md", &settings_page());
-}
-
-#[test]
-fn the_errors_page_is_up_to_date() {
-    assert_up_to_date("docs/errors.md", &errors_page());
 }
 
 /// Collects the files with these extensions below `folder`, skipping build output, dependencies, hidden folders and symbolic links.

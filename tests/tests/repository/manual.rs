@@ -86,7 +86,7 @@ fn links_in_the_specification_are_relative_to_its_folder() {
 #[test]
 fn the_manual_is_small_enough_to_be_compressed() {
     let size = served(web::Page::Readme).len();
-    assert!(size <= 1_280 << 10, "{size} bytes exceed GZIP_BYTES_MAX");
+    assert!(size <= 1 << 20, "{size} bytes exceed GZIP_BYTES_MAX");
 }
 
 #[test]
@@ -110,14 +110,13 @@ fn every_pattern_is_documented() {
 #[test]
 fn every_variable_in_the_manual_is_a_setting() {
     let known: BTreeSet<&str> = settings().flat_map(|setting| setting.variables).collect();
-    // The benchmarks have variables of their own.
-    for page in pages().filter(|page| page.name != "performance") {
+    for page in pages() {
         let words = page.markdown.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         // The packages read `WRS_BIN`, and only `wrs test-server` reads `WRS_TEST_*`.
         for variable in
             words.filter(|word| word.starts_with("WRS_") && *word != "WRS_BIN" && !word.starts_with("WRS_TEST_"))
         {
-            assert!(known.contains(variable) || page.name == "settings", "{}.md mentions {variable}", page.name);
+            assert!(known.contains(variable), "{}.md mentions {variable}", page.name);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Measures durable channels and work queues beside Valkey streams and NATS JetStream. Linux only.
 //!
-//! The options are documented in `benches/src/lib.rs`, and the method in `docs/performance.md`.
+//! The options are documented in `benches/src/lib.rs`, and the method in `benches/README.md`.
 
 #[cfg(target_os = "linux")]
 mod app;

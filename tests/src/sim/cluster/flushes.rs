@@ -101,7 +101,7 @@ impl Run<'_> {
         let records = self.new_records().await?;
         let gaps: Vec<_> = records.iter().filter(|record| record["name"] == "wrs.feed.gap").collect();
         if matches!(end, End::KillAll | End::StopAllWithoutDisks) || end == End::KillOne && nodes == 1 {
-            // Permitted by docs/feeds.md#when-a-node-stops-or-fails: nodes that start together can each write the record.
+            // Permitted by docs/spec/channels.md#when-a-node-stops-or-fails: nodes that start together can each write the record.
             ensure!((1..=nodes).contains(&gaps.len()), "after {end:?}, the feed has the gaps {gaps:?}");
             let is_general = |gap: &&Value| gap["source"].is_null() && gap["data"] == r#"{"lost":null}"#;
             ensure!(gaps.iter().all(is_general), "after {end:?}, the feed has the gaps {gaps:?}");

@@ -453,7 +453,7 @@ impl Model {
         let is_use = !self.is_on_departed_node(&self.clients[client_index]);
         let channel = &mut self.channels[channel];
         channel.last_active_at = channel.last_active_at.max(now.time);
-        // Permitted by docs/expiry.md#when-channels-expire: a message without a receipt can be too late for an expiry that
+        // Permitted by docs/spec/expiry.md#during-an-expiry: a message without a receipt can be too late for an expiry that
         // has begun.
         if is_use && now.time < channel.earliest_expiry {
             channel.earliest_expiry = channel.earliest_expiry.max(now.time + timeout);

@@ -522,7 +522,7 @@ impl World {
 
     /// Invariant: no node lists a channel that should have expired long ago.
     fn check_expirations(&mut self) {
-        // Permitted by docs/expiry.md#when-channels-expire: a channel can briefly outlive its timeout.
+        // Permitted by docs/spec/expiry.md#during-an-expiry: a channel can briefly outlive its timeout.
         let grace = 5 * SECOND + 2 * self.state.plan.config.election_timeout_max.as_nanos() as u64;
         let started = self.state.nodes.iter().map(|node| node.started_at).max().unwrap_or(0);
         let now = self.state.now();

@@ -128,7 +128,7 @@ impl Client {
             // Permitted by docs/errors.md#status-codes: 503 while the cluster is unavailable, and 504 for an unknown outcome.
             ("error", _) if matches!(event["status"].as_u64(), Some(503 | 504)) => return Ok(false),
             ("presence", known) => {
-                // Permitted by docs/presence-protocol.md#update-rate: a slow subscriber gets the whole list again.
+                // Permitted by docs/spec/channels.md#presence: a slow subscriber gets the whole list again.
                 let is_expected = known.is_none() || self.states.on_repeated_list(&channel);
                 let users = event["users"].as_array().into_iter().flatten();
                 let list: List = users.map(|entry| (text(&entry["user"]), entry["info"].clone())).collect();
@@ -361,7 +361,7 @@ impl World {
             self.state.disconnect_from_dead_nodes();
             match self.state.presence().difference() {
                 Some(difference) if self.state.now() > until => return Err(difference),
-                // Permitted by docs/presence-protocol.md#failures: the users of a failed node leave only after a while.
+                // Permitted by docs/spec/channels.md#presence-after-a-failure: the users of a failed node leave only after a while.
                 Some(_) => correct_since = self.state.now(),
                 None => {}
             }

@@ -226,7 +226,7 @@ fn make_room(world: &mut World, slot: usize) -> bool {
             world.state.model.certainly_exists(*channel_index) && ids.contains(&channels[*channel_index].id)
         })
         .collect();
-    // Permitted by docs/settings.md#limits: simultaneous creations on several nodes can exceed `max-channels`.
+    // Permitted by docs/limits.md#maximum-number-of-channels: simultaneous creations on several nodes can exceed `max-channels`.
     let excess = (ids.len() as u64 + 1).saturating_sub(max) as usize;
     if known.len() < excess {
         return false;

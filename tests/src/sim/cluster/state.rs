@@ -772,7 +772,7 @@ impl Host for SimHost<'_> {
     }
 
     fn log(&mut self, event: LogEvent) {
-        // Permitted by docs/monitoring.md#dropped-messages-between-nodes: nodes that are configured inconsistently drop what a
+        // Permitted by docs/spec/monitoring.md#dropped-messages-between-nodes: nodes that are configured inconsistently drop what a
         // link cannot carry.
         let is_expected = self.state.plan.aim.uneven_limits && event.name() == "message-unsendable";
         if dropped::is_event(&event) && !is_expected {

@@ -470,7 +470,7 @@ impl World {
     /// Whether a node is still looking for its cluster behind the load balancer.
     ///
     /// Two such nodes could form a cluster of their own, and two clusters that both have channels do not merge
-    /// (`docs/cluster.md`, "Discovery through the public address"). Once there are clients, nodes therefore start one at a time.
+    /// (`docs/spec/cluster.md`, "Discovery through the public address"). Once there are clients, nodes therefore start one at a time.
     pub(super) fn is_any_node_discovering(&self) -> bool {
         self.formed
             && self.state.plan.forming == Forming::Domain

@@ -136,7 +136,7 @@ impl Crowd {
         let (together, last) = self.closings()?;
         let (span, span_max) = (last - start, BATCH_TIME + if self.is_alone { 0 } else { timeout / 2 });
         ensure!(span <= span_max, "the last client was closed after {} ms", span / MILLI);
-        // Permitted by docs/cluster.md#graceful-shutdown: the batches are larger if the time would not suffice.
+        // Permitted by docs/spec/cluster.md#graceful-shutdown: the batches are larger if the time would not suffice.
         let has_time = timeout / 2 >= CLIENTS as u64 * MILLI;
         let together_max = if has_time { BATCH_MAX } else { CLIENTS / 2 };
         ensure!(self.is_alone || together <= together_max, "{together} clients were closed together");

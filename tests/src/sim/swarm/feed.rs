@@ -74,7 +74,7 @@ impl Feed {
             return Ok(());
         }
         if frame["name"] == "wrs.feed.gap" && frame["source"].is_null() {
-            // Permitted by docs/feeds.md#when-a-node-stops-or-fails: a failure, or a stop that cannot finish, can cause this record.
+            // Permitted by docs/spec/channels.md#when-a-node-stops-or-fails: a failure, or a stop that cannot finish, can cause this record.
             ensure!(
                 app.timeline.may_repeat(Feature::Memory, &(0..app.stage.now())),
                 "no node has ended before {frame}"

@@ -197,7 +197,7 @@ impl Incident {
             Part::Node if server < self.nodes && (needs > Needs::Leader || (status == 503 && !self.spares_leader)) => {
                 takeover
             }
-            // Permitted by docs/shared.md#requests-reach-every-relay: such a request waits for a relay until its eviction.
+            // Permitted by docs/spec/relays.md#requests-reach-every-relay: such a request waits for a relay until its eviction.
             Part::Node | Part::Relay if needs == Needs::AllRelays => takeover,
             _ => return false,
         };

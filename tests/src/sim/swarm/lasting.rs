@@ -75,7 +75,7 @@ async fn is_tolerated(app: &App, server: usize, failure: Failure) -> Check<bool>
         return Ok(app.servers().len() > other_nodes + 1);
     }
     // Permitted by docs/spec/cluster.md#when-a-node-pauses: a stalled node is evicted only if the other live nodes are a majority.
-    // Permitted by docs/cluster.md#check-before-you-stop-a-node: without data directories, `can-stop` assumes a graceful stop.
+    // Permitted by docs/spec/cluster.md#check-before-you-stop-a-node: without data directories, `can-stop` assumes a graceful stop.
     let needs_live_majority = failure == Failure::HangSibling || (failure != Failure::Stop && !app.plan.has_data_dir);
     let needed = if needs_live_majority { app.plan.nodes / 2 + 1 } else { 1 };
     Ok(other_nodes >= needed && app.manage(server, "GET /cluster/can-stop", "", PATIENCE).await.status == 200)

@@ -151,7 +151,7 @@ impl Lifetime {
         kept.extend(self.kept_by_webhooks.clone());
         for (server, sent) in self.unconfirmed.iter().copied() {
             let reported = sent + REPORT_TIME_MAX;
-            // Permitted by docs/expiry.md#when-channels-expire: a message without a receipt can arrive too late to stop an expiry.
+            // Permitted by docs/spec/expiry.md#during-an-expiry: a message without a receipt can arrive too late to stop an expiry.
             let is_in_time = kept.iter().any(|kept| kept.contains(&sent) && kept.contains(&reported));
             // Permitted by docs/spec/expiry.md#expiry-after-a-failure: a use is missed if its node fails before it has reported it.
             if is_in_time && !timeline.may_miss_use(server, &(sent..reported)) {

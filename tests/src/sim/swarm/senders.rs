@@ -83,7 +83,7 @@ fn check_error(app: &App, channel: &Channel, server: usize, backlog: usize, erro
     let now = app.stage.now();
     let is_expected = match error["code"].as_str() {
         Some("closed") => channel.spec.has(Feature::Stream),
-        // Permitted by docs/expiry.md#when-channels-expire: a message without a receipt can arrive too late to stop an expiry.
+        // Permitted by docs/spec/expiry.md#during-an-expiry: a message without a receipt can arrive too late to stop an expiry.
         Some("no-channel") => {
             channel.lifetime().record_absence(now.saturating_sub(CONFIRMATION_MAX)..now);
             true

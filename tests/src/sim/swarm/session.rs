@@ -69,7 +69,7 @@ impl<'a> Session<'a> {
             }
             ABORTED if app.stage.is_removed(server) => true,
             _ if self.is_open() => app.timeline.may_close(server, code, &span),
-            // Permitted by docs/subscribe.md#server-sent-events-sse: in place of a 503, an event stream has only a close code.
+            // Permitted by docs/spec/api.md#formats-of-server-sent-events: in place of a 503, an event stream has only a close code.
             503 | 504 | ABORTED | GOING_AWAY => app.timeline.may_fail(server, channel.needs(), code, &span),
             _ => app.timeline.may_close(server, code, &span),
         };

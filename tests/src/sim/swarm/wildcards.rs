@@ -53,7 +53,7 @@ impl Mirror<'_> {
                 let Some(cursor) = Cursor::parse(&frame["cursor"]) else { return Ok(()) };
                 let previous = self.latest.insert(name.clone(), cursor.clone());
                 if let Some(previous) = previous.filter(|previous| previous.generation == cursor.generation) {
-                    // Permitted by docs/wildcards.md#snapshots: a snapshot can repeat the last message.
+                    // Permitted by docs/spec/channels.md#snapshots: a snapshot can repeat the last message.
                     let is_syncing = self.syncing_since.is_some();
                     ensure!(
                         cursor > previous || (is_syncing && cursor == previous),

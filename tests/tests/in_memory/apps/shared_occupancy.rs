@@ -441,7 +441,7 @@ fn run_with_faults(seed: u64) {
         relays.faults(*relay).delays = false;
     }
     relays.wait(30 * SECOND);
-    // Permitted by docs/errors.md#storage-and-operations: a subscription gets 503 while the engine is unreachable.
+    // Permitted by docs/errors.md#error-codes: a subscription gets 503 while the engine is unreachable.
     members.retain_mut(|(_, socket)| !relays.frames(socket).iter().any(|frame| frame["status"] == 503));
     let expected: BTreeSet<_> = members.iter().flat_map(|(row, _)| [row.clone(), row[..6].to_owned()]).collect();
     let records = backend.read(relays, running[0]);

@@ -687,7 +687,7 @@ fn run_with_faults(seed: u64) {
     for (name, client) in &mut visitors {
         check(relays, name, client);
     }
-    // Permitted by docs/errors.md#storage-and-operations: a subscription gets 503 while the engine is unreachable.
+    // Permitted by docs/errors.md#error-codes: a subscription gets 503 while the engine is unreachable.
     expected.extend(visitors.iter().filter(|(_, client)| !client.is_refused).map(|(name, _)| name.clone()));
     expected.sort();
     assert_eq!(listed(relays), expected, "seed {seed}");

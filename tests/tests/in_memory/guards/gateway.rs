@@ -88,7 +88,7 @@ impl Via {
     }
 }
 
-/// The table in docs/protocols.md.
+/// The table in examples/protocols/README.md.
 fn grpc_status(code: u16) -> u16 {
     match code {
         504 => 4,

@@ -44,7 +44,7 @@ impl Position {
 
     /// Checks that the reader has everything up to `offset`.
     fn expect(&mut self, offset: u64) -> Result<(), String> {
-        // Permitted by docs/subscribe.md#evicted-messages: `since=all` starts with the oldest message that is still stored.
+        // Permitted by docs/spec/api.md#evicted-messages: `since=all` starts with the oldest message that is still stored.
         let expected = *self.offset.get_or_insert(if self.kind == Kind::Short { offset } else { 0 });
         ensure!(expected == offset, "a reader of {:?} continues after {offset} instead of {expected}", self.kind);
         Ok(())

@@ -76,7 +76,7 @@ pub fn saturate(seed: u64, is_durable: bool) -> Result<Saturation, String> {
             let Some(reply) = connection.reply(world) else { continue };
             match body.is_empty() {
                 true => seen.unready += u64::from(reply.status != 200),
-                // Permitted by docs/cluster.md#when-a-link-is-saturated: publishers get 503 and 504.
+                // Permitted by docs/spec/cluster.md#when-a-link-is-saturated: publishers get 503 and 504.
                 false => seen.receipts += u64::from(reply.status == 200),
             }
             *pending = None;

@@ -46,8 +46,8 @@ impl Command {
         match (self.name, error) {
             ("ack", None) => cx.tasks.on_ack_confirmed(&self.lease, now),
             ("ack", Some("storage-unavailable")) => cx.tasks.on_ack_refused(&self.lease),
-            // Permitted by docs/errors.md#storage-and-operations: the storage has no leader, or has not confirmed the write.
-            // Permitted by docs/errors.md#work-queues: the lease of a nack has ended.
+            // Permitted by docs/errors.md#error-codes: the storage has no leader, or has not confirmed the write.
+            // Permitted by docs/errors.md#error-codes: the lease of a nack has ended.
             (_, None | Some("storage-unavailable" | "not-confirmed")) | ("nack", Some("lease-lost")) => {}
             (_, Some(code)) => return Err(format!("{self:?} got {code}")),
         }

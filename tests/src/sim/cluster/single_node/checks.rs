@@ -76,7 +76,7 @@ impl State {
     /// Called when a drain times out. Invariant: no well-behaved client is still connected to that shard.
     pub fn check_drain_timeout(&mut self, slot: usize, shard: usize) {
         let State { model, connections, .. } = self;
-        // Permitted by docs/cluster.md#graceful-shutdown: slow clients and the handover can last until `drain-timeout`.
+        // Permitted by docs/spec/cluster.md#graceful-shutdown: slow clients and the handover can last until `drain-timeout`.
         let well_behaved = model.clients.iter().position(|client| {
             let is_well_behaved = client.is_prompt() && !client.behavior.may_stall && !client.behavior.is_unchecked();
             is_well_behaved && connections[client.conn_index].ends[1].owner() == Some((slot, shard))
@@ -158,7 +158,7 @@ impl World {
             return Err("reads a response too slowly, but is still connected".to_owned());
         }
         // The same applies to pings. A client with a backlog may also be slow to send its pong.
-        // Permitted by docs/subscribe.md#pings: a ping can wait behind a download.
+        // Permitted by docs/spec/api.md#pings: a ping can wait behind a download.
         let grace = if flow.unsent > 0 { config.keepalive_timeout } else { Duration::ZERO };
         let silence = now.saturating_sub(client.last_read_at.max(flow.read));
         let missed_pings = config.ping_interval.is_some_and(|ping| silence >= nanos(ping * 4 + grace) + SLACK);

@@ -72,7 +72,7 @@ impl Model {
             alive + 1 + self.unknown_creations() >= strict.config.channels_max
         };
         // Permitted by docs/limits.md#configurable-limits: 503 at `max-clients` and `max-channels`.
-        // Permitted by docs/cluster.md#graceful-shutdown: a stopping node responds with 503.
+        // Permitted by docs/spec/cluster.md#graceful-shutdown: a stopping node responds with 503.
         match (request_kind, status) {
             (RequestKind::Join, 503) => strict.draining || self.contenders(|_| true) > strict.config.clients_max,
             (RequestKind::Create(..), 503) => strict.draining || creations(),

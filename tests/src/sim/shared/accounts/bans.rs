@@ -103,7 +103,7 @@ fn ban_during(world: &mut World, millis: u64, fail: impl Fn(&mut World), heal: f
     *world.faults() = Faults::default();
     let recovered = world.eventually(|world| {
         for client in &honest.streams {
-            // Permitted by docs/shared.md#resets: a failover closes a WebSocket that cannot show a gap.
+            // Permitted by docs/spec/relays.md#resets: a failover closes a WebSocket that cannot show a gap.
             if !(has_failed_over && world.text(*client).contains("messages were missed")) {
                 world.has_received(*client, &scene.secret)?;
             }

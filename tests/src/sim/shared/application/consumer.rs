@@ -82,7 +82,7 @@ impl Consumer {
                     must_reconnect = true
                 }
                 Some("open") if object["resume"] != "gap" => {}
-                // Permitted by docs/shared.md#resets: a gap, and then all stored messages again.
+                // Permitted by docs/spec/relays.md#resets: a gap, and then all stored messages again.
                 Some("open" | "gap") if stage.has_reset() => {
                     self.rooms = [0; ROOMS];
                     self.reset_at = Some(stage.now());

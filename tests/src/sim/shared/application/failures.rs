@@ -258,7 +258,7 @@ impl World {
         self.stage.is_storm = true;
         self.stage.reset_at = Some(self.stage.now());
         self.stage.only_reset_primary = Some(primary);
-        // Permitted by docs/shared.md#losses-without-a-gap: what the old primary accepts from now on is lost.
+        // Permitted by docs/spec/relays.md#losses-without-a-gap: what the old primary accepts from now on is lost.
         self.stage.lost_at = self.stage.reset_at;
         let fleet = &mut self.stage.fleet;
         fleet.engine.split(primary);

@@ -110,10 +110,10 @@ impl Guest {
                     );
                 }
                 (None | Some("hello" | "open"), _) => {}
-                // Permitted by docs/shared.md#resets: a gap after a failover.
+                // Permitted by docs/spec/relays.md#resets: a gap after a failover.
                 (Some("gap"), _) => ensure!(stage.has_reset(), "a gap without a reset of the engine: {object}"),
                 (Some("error"), _) if object["status"] == 503 && stage.may_refuse(relay) => has_ended = true,
-                // Permitted by docs/authorize.md#withdraw-a-right: 503 for a subscription that is still being opened.
+                // Permitted by docs/spec/tokens.md#rechecks: 503 for a subscription that is still being opened.
                 (Some("error"), Right::Withdrawing(_) | Right::Withdrawn { .. }) if object["status"] == 503 => {
                     has_ended = true;
                 }

@@ -114,7 +114,7 @@ impl Member {
                 Some("open") => presence.visits.get_mut(&session.visit).unwrap().opened = Some(stage.now()),
                 Some("error") if is_refused || object["status"] == 503 && stage.may_refuse(relay) => is_refused = true,
                 None | Some("hello") => {}
-                // Permitted by docs/shared.md#resets: a gap after a failover.
+                // Permitted by docs/spec/relays.md#resets: a gap after a failover.
                 Some("gap") => ensure!(stage.has_reset(), "a gap without a reset of the engine: {object}"),
                 Some(_) => session
                     .view

@@ -135,7 +135,7 @@ impl Mirror {
             let mirrored = self.entries.get(channel).map(|entry| entry.number);
             ensure!(mirrored == Some(*number), "a mirror has {mirrored:?} for {channel}, and the engine {number}");
         }
-        // Permitted by docs/wildcards.md#snapshots: an evicted message causes no event, and is only missing from later snapshots.
+        // Permitted by docs/spec/channels.md#snapshots: an evicted message causes no event, and is only missing from later snapshots.
         let surplus = self.entries.keys().find(|channel| !stored.contains_key(*channel));
         ensure!(surplus.is_none() || stage.may_have_lost(self.started), "a mirror still has {surplus:?}");
         Ok(())

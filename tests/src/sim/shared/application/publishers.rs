@@ -78,7 +78,7 @@ impl Publishers {
                         stage.count("refused publishes")
                     }
                     (Some(_), Some(503)) if may_fail => stage.count("refused publishes"),
-                    // Permitted by docs/errors.md#storage-and-operations: 504 if the connection to the engine ends.
+                    // Permitted by docs/errors.md#error-codes: 504 if the connection to the engine ends.
                     (Some(_), Some(504)) if may_fail && !self.is_slot_moving => stage.count("unconfirmed publishes"),
                     _ => return Err(format!("a publisher on relay {relay} gets {object}")),
                 }

@@ -217,7 +217,7 @@ impl Request {
             return Ok(stage.has_ended(&self.connection)?.then_some((0, Value::Null)));
         };
         let (status, body) = (response.status, serde_json::from_slice(&response.body).unwrap_or_default());
-        // Permitted by docs/shared.md#requests-reach-every-relay: a request can fail while a relay or the engine does not respond.
+        // Permitted by docs/spec/relays.md#requests-reach-every-relay: a request can fail while a relay or the engine does not respond.
         let is_excused = stage.may_refuse(relay) || self.sent <= stage.due.last();
         ensure!(status < 500 || status >= 503 && is_excused, "{target} gets {status} from relay {relay}: {body}");
         Ok(Some((status, body)))

@@ -88,7 +88,7 @@ impl Subscriber {
     fn check(&mut self, object: &Value, record: &mut Record) -> Result<(), String> {
         let skipped = match object["event"].as_str() {
             Some("hello") => return Ok(()),
-            // Permitted by docs/errors.md#storage-and-operations: 503 while the engine is unreachable.
+            // Permitted by docs/errors.md#error-codes: 503 while the engine is unreachable.
             Some("error") if object["status"] == 503 => {
                 self.is_refused = true;
                 return Ok(());

@@ -75,7 +75,7 @@ impl Consumer {
         // Permitted by docs/feeds.md#occupancy-and-presence: a record can repeat, and `vacated` can replace a `leave`.
         match (record["name"].as_str(), &mut self.occupancy) {
             (None, _) => {}
-            // Permitted by docs/feeds.md#when-a-node-stops-or-fails: several failures can cause a gap record without a source.
+            // Permitted by docs/spec/channels.md#when-a-node-stops-or-fails: several failures can cause a gap record without a source.
             (Some("wrs.feed.gap"), _) if record["source"].is_null() => {}
             (Some("wrs.feed.resync"), _) => {
                 self.occupancy = Some(Occupancy::new());

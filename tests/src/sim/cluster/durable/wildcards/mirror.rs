@@ -139,7 +139,7 @@ impl Mirror {
         let session = &mut self.session;
         ensure!(name.starts_with(self.namespace) && frame["match"].is_string(), "{frame} does not match");
         let is_new = session.messages.insert(message.clone());
-        // Permitted by docs/wildcards.md#snapshots: a snapshot can repeat the last message of a channel.
+        // Permitted by docs/spec/channels.md#snapshots: a snapshot can repeat the last message of a channel.
         ensure!(is_new || self.has_snapshots && !session.is_synced, "{message} arrives twice");
         if let Some((sequence, number)) = message.split_once('#') {
             let number = number.parse().map_err(|_| format!("no client published {message}"))?;

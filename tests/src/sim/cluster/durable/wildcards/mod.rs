@@ -213,7 +213,7 @@ impl Run {
 
     fn converge(&mut self) -> Result<(), String> {
         self.settle()?;
-        // Permitted by docs/errors.md#storage-and-operations: an unconfirmed publish can be stored late, so the histories are read
+        // Permitted by docs/errors.md#error-codes: an unconfirmed publish can be stored late, so the histories are read
         // again after a mismatch.
         let deadline = self.driver.cx.now() + TIMEOUT;
         loop {

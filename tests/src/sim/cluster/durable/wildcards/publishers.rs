@@ -197,7 +197,7 @@ impl Publishers {
             let Some((_, position)) = receipt.as_ref().filter(|(at, _)| *at < subscribed_at) else { continue };
             match values.get(name).filter(|value| value.log == position.log) {
                 Some(value) => ensure!(value >= position, "the snapshot has {value:?} for {name}, not {position:?}"),
-                // Permitted by docs/wildcards.md#snapshots: a snapshot has only stored messages. `check_omissions` checks that
+                // Permitted by docs/spec/channels.md#snapshots: a snapshot has only stored messages. `check_omissions` checks that
                 // this log is gone.
                 None => _ = self.omitted.insert((name.clone(), position.log.clone())),
             }
