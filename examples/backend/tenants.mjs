@@ -1,4 +1,4 @@
-// The multi-tenant backend of docs/backend.md, in Node.js.
+// The multi-tenant backend of README.md, in Node.js.
 
 import express from 'express';
 import { Relay, SignatureError, segment, verifyAuthorize } from 'wrs-client/backend';

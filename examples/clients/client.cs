@@ -1,4 +1,4 @@
-// A client for C# that resumes from its cursor. See docs/clients.md.
+// A client for C# that resumes from its cursor. See examples/clients/README.md.
 
 using System;
 using System.IO;

@@ -1,4 +1,4 @@
-// A client for Go that resumes from its cursor. See docs/clients.md.
+// A client for Go that resumes from its cursor. See examples/clients/README.md.
 
 package main
 

@@ -1,4 +1,4 @@
-"""The routes of docs/recipes.md. They extend main.py of docs/guide-chat.md: run `uvicorn posts:app`."""
+"""The routes of README.md. They extend main.py of docs/guide-chat.md: run `uvicorn posts:app`."""
 
 import sqlite3
 from contextlib import closing

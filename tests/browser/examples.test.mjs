@@ -120,7 +120,8 @@ describe('examples', () => {
 
   test('the README leads to a chat, and to a job that shows its progress and stops, as printed', { skip: withoutChromium }, async (t) => {
     const blocks = snippets('README.md', 'Add users and jobs');
-    assert.deepEqual(snippets('README.md').map(({ language }) => language), ['sh', 'js', 'sh', 'js', 'python', 'js', 'sh'], 'every block is tested');
+    // The first block builds the server and runs the tests, as CI does.
+    assert.deepEqual(snippets('README.md').slice(1).map(({ language }) => language), ['sh', 'js', 'sh', 'js', 'python', 'js', 'sh'], 'every block is tested');
     const port = String(await freePort());
     const [start, stop] = blocks.filter(({ language }) => language === 'sh').map(({ text }) => text);
     const worker = `${root}examples/run-python '' -u - <<'END' &\n${inLanguage('python', blocks).replace(':8080', `:${port}`)}END\n`;

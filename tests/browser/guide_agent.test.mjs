@@ -1,4 +1,4 @@
-// Follows docs/guide-stream.md to its end, and uses the agent: its page in Chromium, and its SQL store under two backend processes and a worker.
+// Follows examples/agent, and uses the agent: its page in Chromium, and its SQL store under two backend processes and a worker.
 
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { build } from 'esbuild';
 import { eventually, startBrowser, withoutChromium } from './browser.mjs';
-import { followChat } from './guides.mjs';
+import { followChat, followStream } from './guides.mjs';
 import { ROOT, createProject } from './installed.mjs';
 import { Reader } from './reader.mjs';
 import { useTransport } from './transports.mjs';
@@ -60,11 +60,11 @@ describe("the guide's agent", { skip: withoutChromium }, () => {
     // The tool for Oslo runs until it is stopped.
     reader.adapt = (code) => code.replace('sleep(5000,', `sleep(city === 'Oslo' ? ${4 * PATIENCE_MS} : 0,`);
     await followChat(reader);
+    await followStream(reader);
     // These processes keep running after a response, so they need nothing of Next.js.
     reader.write('node_modules/next/server.ts', 'export function after(work: Promise<unknown>) {}');
-    await reader.follow('guide-stream', async (guide) => {
+    await reader.follow('examples/agent', async (guide) => {
       await reader.addToConfiguration(await guide.next(/namespaces\.conversations/));
-      await guide.save('web/src/app/agent/page.tsx');
       reader.write('app.js', await project.bundle(PAGE));
       await compile();
       const origin = await startBackend();
@@ -72,6 +72,7 @@ describe("the guide's agent", { skip: withoutChromium }, () => {
       await soon(() => lastTexts('memory', origin), ['weather Rome', 'That is all.']);
       // The next step replaces this store, whose types are checked too.
       reader.write('web/src/memory.ts', reader.read('web/src/store.ts'));
+      await reader.run(await guide.next(/sql-store\.ts/));
       // The tests start the compiled worker instead.
       await guide.next(/npx tsx src\/worker\.ts/);
     });

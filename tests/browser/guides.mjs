@@ -1,4 +1,4 @@
-// The steps of the guides that build on one project. Each function calls `tryIt` where its page lets the reader try the result.
+// The steps of the guides and examples that build on one project. Each function calls `tryIt` where its page lets the reader try the result.
 
 export const TSCONFIG = {
   compilerOptions: {
@@ -31,7 +31,7 @@ export async function followChat(reader, tryIt) {
 
 // guide_agent.test.mjs continues with the agent.
 export function followStream(reader) {
-  return reader.followUntil('guide-stream', 'An agent with tools', async (guide) => {
+  return reader.follow('guide-stream', async (guide) => {
     await guide.save();
     addComponent(reader, 'Answer');
   });
@@ -51,7 +51,7 @@ export function followJob(reader, tryIt) {
 
 // Returns the command that starts the worker.
 export function followTasks(reader, tryIt) {
-  return reader.follow('guide-tasks', async (guide) => {
+  return reader.follow('examples/auction', async (guide) => {
     await reader.addToConfiguration(await guide.next(/namespaces\.lot/));
     const [worker, sell] = [await guide.next(/auction\.py/), await guide.next(/sell\.py/)];
     addComponent(reader, 'Auction');
@@ -63,7 +63,7 @@ export function followTasks(reader, tryIt) {
 }
 
 export function followNotify(reader) {
-  return reader.follow('guide-notify', async (guide) => {
+  return reader.follow('examples/notifications', async (guide) => {
     const tables = await guide.next(/namespaces\.user/);
     await reader.configure((text) => text.replace(/^\[namespaces\.user\]\n(.+\n)+/m, tables));
     await guide.save();

@@ -4,8 +4,8 @@
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { appendFileSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs';
-import { dirname, join, resolve } from 'node:path';
+import { appendFileSync, mkdirSync, readFileSync, readdirSync, symlinkSync, writeFileSync } from 'node:fs';
+import { dirname, join, relative, resolve } from 'node:path';
 import { Relay } from '../../clients/js/backend/index.js';
 import { eventually } from './browser.mjs';
 import { ROOT } from './installed.mjs';
@@ -31,11 +31,11 @@ class Guide {
   #steps;
   #usesSegment;
 
-  constructor(reader, page, text) {
+  constructor(reader, page, copiedFiles) {
     [this.#reader, this.#page] = [reader, page];
-    const blocks = [...text.matchAll(STEP)].filter(([, language]) => language !== 'text');
+    const blocks = [...section(page).matchAll(STEP)].filter(([, language]) => language !== 'text');
     this.#steps = blocks.map(([, , code = ESCAPES]) => code.replace(INSTALLATION, '')).filter(Boolean);
-    this.#usesSegment = this.#steps.some((code) => code.includes('segment('));
+    this.#usesSegment = [...this.#steps, ...copiedFiles].some((code) => code.includes('segment('));
   }
 
   // Returns the next block that is not a file, or nothing after the end or after the file `last`.
@@ -48,7 +48,7 @@ class Guide {
       else return code;
       if (name && name === last) return undefined;
     }
-    assert.equal(last, undefined, `${this.#page}.md does not have this file`);
+    assert.equal(last, undefined, `${this.#page} does not have this file`);
     return undefined;
   }
 
@@ -59,19 +59,19 @@ class Guide {
   // Returns the next block that is not a file, which must match the pattern.
   async next(pattern) {
     const code = await this.#advance();
-    assert.match(code ?? '', pattern, `the next step of ${this.#page}.md does not match ${pattern}:\n${code}`);
+    assert.match(code ?? '', pattern, `the next step of ${this.#page} does not match ${pattern}:\n${code}`);
     return code;
   }
 
   // Saves the files up to this one, or all that remain.
   async save(last) {
     const code = await this.#advance(last);
-    assert.equal(code, undefined, `no test runs this step of ${this.#page}.md:\n${code}`);
+    assert.equal(code, undefined, `no test runs this step of ${this.#page}:\n${code}`);
   }
 
   async finish() {
     await this.save();
-    assert.ok(!this.#usesSegment || this.#reader.hasEscapes(), `${this.#page}.md uses segment(), so it must set ${ESCAPES}`);
+    assert.ok(!this.#usesSegment || this.#reader.hasEscapes(), `${this.#page} uses segment(), so it must set ${ESCAPES}`);
   }
 }
 
@@ -107,17 +107,25 @@ export class Reader {
   }
 
   // Fails if `steps` leaves out a block of the page. test_guides.py requires such a call for every guide.
-  follow(page, steps) {
-    return this.followUntil(page, null, steps);
-  }
-
-  // Stops at a main heading.
-  async followUntil(page, heading, steps) {
-    const text = section(`docs/${page}.md`);
-    const guide = new Guide(this, page, heading ? text.split(`\n## ${heading}`)[0] : text);
+  // A `page` such as `examples/auction` stands for that directory's README, whose reader starts with a copy of the other files.
+  async follow(page, steps) {
+    const isExample = page.startsWith('examples/');
+    const file = isExample ? `${page}/README.md` : `docs/${page}.md`;
+    const guide = new Guide(this, file, isExample ? this.#copy(join(ROOT, page)) : []);
     const result = await steps(guide);
     await guide.finish();
     return result;
+  }
+
+  // Returns the contents of the files.
+  #copy(example) {
+    const entries = readdirSync(example, { recursive: true, withFileTypes: true });
+    const files = entries.filter((entry) => entry.isFile() && !/\.(md|pyc)$/.test(entry.name));
+    return files.map(({ parentPath, name }) => {
+      const code = this.local(readFileSync(join(parentPath, name), 'utf8'));
+      this.write(relative(example, join(parentPath, name)), code);
+      return code;
+    });
   }
 
   local(code) {

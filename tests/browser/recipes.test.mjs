@@ -1,7 +1,6 @@
-// Follows the chat guide and then docs/recipes.md with FastAPI, and uses the result in Chromium.
+// Follows the chat guide and then examples/recipes with FastAPI, and uses the result in Chromium.
 
 import assert from 'node:assert/strict';
-import { cpSync } from 'node:fs';
 import { after, before, describe, test } from 'node:test';
 import { compileScript, parse } from 'vue/compiler-sfc';
 import { eventually, startBrowser, withoutChromium } from './browser.mjs';
@@ -41,9 +40,8 @@ describe('the recipes', { skip: withoutChromium }, () => {
   const problems = [];
 
   async function setUp(guide) {
-    cpSync(`${ROOT}examples/recipes`, project.folder, { recursive: true });
     await reader.addToConfiguration(`${await guide.next(/namespaces\.posts/)}\n${await guide.next(/namespaces\.typing/)}`);
-    const [, element] = /replace `<Chat \/>` with\s`(.+?)`/.exec(section('docs/recipes.md'));
+    const [, element] = /replace `<Chat \/>` with\s`(.+?)`/.exec(section('examples/recipes/README.md'));
     reader.edit('web/src/App.tsx', (text) => text.replace('<Chat />', element).replaceAll('Chat', 'Room'));
   }
 
@@ -82,7 +80,7 @@ describe('the recipes', { skip: withoutChromium }, () => {
     project = createProject(['vue']);
     reader = new Reader(project.folder);
     const { fastApi } = await followChat(reader);
-    await reader.follow('recipes', setUp);
+    await reader.follow('examples/recipes', setUp);
     await buildPages();
     browser = await startBrowser();
     origin = reader.backendUrl;

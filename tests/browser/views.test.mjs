@@ -1,4 +1,4 @@
-// Follows the guide to live data, with PHP, and runs the Vue and Svelte samples of the manual.
+// Follows examples/live-data, and runs the Vue and Svelte samples of the manual.
 
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
@@ -147,7 +147,9 @@ describe('the samples of views', { skip: withoutChromium }, () => {
     await shows(eve, []);
   }
 
-  test('the guide to live data', (t) => reader.follow('guide-live', async (guide) => {
+  test('the example of live data', (t) => reader.follow('examples/live-data', async (guide) => {
+    const [excerpt] = snippets('docs/views.md', 'Live data');
+    assert.ok(reader.read('public/deals.js').includes(excerpt.text), 'the sample of views.md is the code that runs here');
     await reader.addToConfiguration(await guide.next(/namespaces\.tenant/));
     // The project already has the result of `npm pack`.
     await reader.run(await guide.next(/wrs-store\.js/));
@@ -155,7 +157,7 @@ describe('the samples of views', { skip: withoutChromium }, () => {
     variables = start.match(/^export .*/gm).join('; ');
     await reader.terminal(start).serves(origin);
     await t.test('the dashboard reloads for each message', reloadForEachMessage);
-    await guide.save();
+    await reader.run(await guide.next(/versioned-deals\.js/));
     await t.test('the dashboard applies versions, survives a failed publish and a restart, and logs out every tab', applyVersions);
     await t.test('a large row and a refused tenant keep no other change from being republished', republishPastFailures);
     await t.test('neither a repeated form nor an outdated tab changes a deal', repeatChanges);

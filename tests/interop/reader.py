@@ -21,8 +21,9 @@ BLOCK = re.compile(r"^```(\w+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 
 def code_blocks(page: str) -> list[str]:
-    """Leaves out pictures and output."""
-    return [code for language, code in BLOCK.findall((ROOT / f"docs/{page}.md").read_text()) if language != "text"]
+    """Leaves out pictures and output. A `page` such as `examples/backend` stands for that directory's README."""
+    file = f"{page}/README.md" if page.startswith("examples/") else f"docs/{page}.md"
+    return [code for language, code in BLOCK.findall((ROOT / file).read_text()) if language != "text"]
 
 
 class Guide:
@@ -45,12 +46,12 @@ class Guide:
     def next(self, text: str) -> str:
         """Returns the next block that is not a file, which must contain the text."""
         code = self._advance()
-        assert code and text in code, f"the next step of {self._page}.md does not contain {text!r}:\n{code}"
+        assert code and text in code, f"the next step of {self._page} does not contain {text!r}:\n{code}"
         return code
 
     def finish(self) -> None:
         code = self._advance()
-        assert code is None, f"no test runs this step of {self._page}.md:\n{code}"
+        assert code is None, f"no test runs this step of {self._page}:\n{code}"
 
 
 class Reader:
@@ -72,7 +73,7 @@ class Reader:
         yield guide
         guide.finish()
         if any("segment(" in code for code in code_blocks(page)):
-            assert "\nescapes = true" in f"\n{(self.folder / 'wrs.toml').read_text()}", f"{page}.md uses segment(), so it must allow escapes"
+            assert "\nescapes = true" in f"\n{(self.folder / 'wrs.toml').read_text()}", f"{page} uses segment(), so it must allow escapes"
 
     def local(self, code: str) -> str:
         return re.sub(r"\b(8080|8000)\b", lambda found: str(self.port if found[0] == "8080" else self.backend_port), code)

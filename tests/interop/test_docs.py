@@ -24,6 +24,7 @@ from websockets.sync.client import connect
 
 HERE = pathlib.Path(__file__).resolve().parent
 DOCS = HERE.parents[1] / "docs"
+PATTERNS = "../examples/patterns/README.md"
 SOON = 20
 # Where Debian's package golang-github-gorilla-websocket-dev puts its source.
 GO_SOURCES = pathlib.Path("/usr/share/gocode")
@@ -77,8 +78,8 @@ def run(tmp_path):
 
 @pytest.mark.parametrize("pattern", ["pub-sub", "push-pull", "work-queue", "req-repl", "fan-in-out", "echo"])
 def test_a_pattern_runs_on_a_server_without_a_configuration(binary, start, run, tmp_path, pattern):
-    text = (DOCS / "patterns.md").read_text(encoding="utf-8").split("## Try a pattern")[1]
-    assert examples("patterns.md", "sh", "Try a pattern") == ["wrs --data-dir patterns-data\n"]
+    text = (DOCS / PATTERNS).read_text(encoding="utf-8").split("## Try a pattern")[1]
+    assert examples(PATTERNS, "sh", "Try a pattern") == ["wrs --data-dir patterns-data\n"]
     server = start(**({"WRS_DATA_DIR": str(tmp_path / "data")} if pattern == "work-queue" else {}))
     eventually(lambda: requests.get(f"{server.http}/readyz", timeout=SOON).ok, lambda: "the server is not ready")
     (tmp_path / "wrs").symlink_to(os.path.abspath(binary))
@@ -111,8 +112,7 @@ def prepare(folder, language, port, token):
         if not (HERE / "node_modules" / "ws").is_dir():
             subprocess.run(["npm", "ci", "--silent", "--no-audit", "--no-fund"], cwd=HERE, check=True)
         (folder / "node_modules").symlink_to(HERE / "node_modules")
-    # The longer clients are files.
-    [example] = examples("clients.md", language) or [(DOCS.parent / "examples/clients" / file).read_text(encoding="utf-8")]
+    example = (DOCS.parent / "examples/clients" / file).read_text(encoding="utf-8")
     example = example.replace("127.0.0.1:8080", f"127.0.0.1:{port}").replace("TOKEN", token)
     (folder / file).write_text(example, encoding="utf-8")
     if build:

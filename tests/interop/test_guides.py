@@ -1,4 +1,4 @@
-"""Every guide of the manual has a test that follows it from start to end, with reader.py or tests/browser/reader.mjs."""
+"""Every guide, and every README of an example, has a test that follows it from start to end, with reader.py or tests/browser/reader.mjs."""
 
 import pathlib
 import re
@@ -10,13 +10,15 @@ from reader import Reader, code_blocks
 
 # The index is generated from docs/lib.rs, and a test of the repository keeps it current.
 GUIDES = re.findall(r"\]\(([\w-]+)\.md\)", (ROOT / "docs/README.md").read_text().split("\n## Guides\n")[1].split("\n## ")[0])
+# test_docs.py and test_pattern_samples.py run examples/patterns, which does not start from the quick start.
+EXAMPLES = [f"examples/{path.parent.name}" for path in ROOT.glob("examples/*/README.md") if path.parent.name != "patterns"]
 # This file is left out, because its own calls are incomplete on purpose.
 TESTS = [path for pattern in ("browser/*.mjs", "interop/test_*.py") for path in (ROOT / "tests").glob(pattern) if path.name != "test_guides.py"]
 
 
 def test_every_guide_with_code_is_followed() -> None:
-    followed = {page for path in TESTS for page in re.findall(r"""reader\.follow\(['"]([\w-]+)['"]""", path.read_text())}
-    assert followed == {page for page in GUIDES if code_blocks(page)}
+    followed = {page for path in TESTS for page in re.findall(r"""reader\.follow\(['"]([\w/-]+)['"]""", path.read_text())}
+    assert followed == {page for page in GUIDES + EXAMPLES if code_blocks(page)}
 
 
 def test_every_command_of_the_examples_is_that_of_their_readme() -> None:

@@ -136,10 +136,11 @@ def test_the_guide_to_a_backend(stack, binary, project, language):
         reader.run(guide.next("export WRS_AUTH_TOKEN"))
         build_a_room_with_speakers(reader, guide)
 
+    with reader.follow("examples/backend") as guide:
         reader.stop_wrs()
         (reader.folder / "wrs.toml").write_text(guide.next("[namespaces.room]"))
         reader.start_wrs(guide.next("secrets/authorize"))
-        program, route = guide.next("verify_authorize"), guide.next("/say/")
+        program, route = reader.local((HERE.parents[1] / "examples/backend/tenants.py").read_text()), guide.next("/say/")
         if language == "js":
             serve_tenants(reader, language, reader.local((HERE.parents[1] / "examples/backend/tenants.mjs").read_text()))
         else:

@@ -1,4 +1,4 @@
-"""The RPC service and the pipeline of docs/patterns.md, as printed, on both servers. Only the port is replaced."""
+"""The RPC service and the pipeline of examples/patterns, as printed, on both servers. Only the port is replaced."""
 
 import json
 import os
@@ -11,7 +11,7 @@ import pytest
 import requests
 from conftest import Server
 from processes import PATIENCE, Process, eventually
-from test_docs import examples
+from test_docs import DOCS, PATTERNS, examples
 
 
 class Reader:
@@ -25,7 +25,10 @@ class Reader:
         self.settings = {"PATH": f"{folder}:{os.environ['PATH']}", "WRS_API_PORT": str(self.server.port)}
 
     def samples(self, language, heading):
-        return [text.replace("8080", str(self.server.port)) for text in examples("patterns.md", language, heading)]
+        return [text.replace("8080", str(self.server.port)) for text in examples(PATTERNS, language, heading)]
+
+    def program(self, name):
+        return (DOCS / PATTERNS).with_name(name).read_text().replace("8080", str(self.server.port))
 
     def shell(self, commands):
         return subprocess.check_output(["bash", "--norc", "-ec", commands], cwd=self.folder, env=self.settings, text=True, timeout=PATIENCE)
@@ -52,7 +55,7 @@ def reader(stack, each_binary, tmp_path):
 
 def test_the_rpc_service_replies_and_survives_a_bad_request(reader):
     create, call = reader.samples("sh", "An RPC service")
-    [service] = reader.samples("python", "An RPC service")
+    service = reader.program("service.py")
     reader.shell(create)
     assert json.loads(reader.shell(call))["status"] == 503
     for _ in range(2):
@@ -65,7 +68,7 @@ def test_the_rpc_service_replies_and_survives_a_bad_request(reader):
 
 def test_a_worker_of_the_pipeline_finishes_its_backlog_before_it_stops(reader):
     collect, produce = reader.samples("sh", "A pipeline")
-    [program] = reader.samples("python", "A pipeline")
+    program = reader.program("worker.py")
     collector = reader.terminal(collect.replace("curl -N", "exec curl -sN"))
     collector.logged('"open"')
     old, _ = reader.python(program), reader.python(program)

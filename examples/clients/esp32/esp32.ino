@@ -1,4 +1,4 @@
-// A client for an ESP32 that resumes from its cursor. See docs/clients.md.
+// A client for an ESP32 that resumes from its cursor. See examples/clients/README.md.
 
 #include <WiFi.h>
 #include <WebSocketsClient.h>

@@ -1,7 +1,7 @@
 //! One more membership change in the healed cluster, during a burst of client activity.
 //!
 //! Under continuous faults many losses are permitted, because messages in flight to a client that disconnects are lost
-//! (`docs/durability.md`, "Live messages"). That can hide bugs. Here there is only one change, so the burst's channel must lose
+//! (`docs/spec/durability.md`, "Live messages"). That can hide bugs. Here there is only one change, so the burst's channel must lose
 //! nothing unless one of its clients leaves.
 
 use super::state::{Event, NodeStatus};

@@ -192,7 +192,7 @@ fn check_round_robin(world: &mut World, channel_index: usize, sender: usize) {
     let is_even = counts.values().all(|count| *count == message_indices.len() / workers.len());
     let n = workers.len();
     let is_cyclic = order.windows(n + 1).all(|window| window[0] == window[n]);
-    // Permitted by docs/patterns.md#push-pull: jobs for a worker that disconnects are lost.
+    // Permitted by docs/spec/patterns.md#push-pull: jobs for a worker that disconnects are lost.
     if all_stayed && !(is_even && is_cyclic) && !world.has_violation() {
         world.state.model.record_violation(format!(
             "channel {channel_index} is not round-robin: workers {workers:?} received in the order {order:?}"

@@ -156,7 +156,7 @@ impl Ledger {
     }
 
     pub(crate) fn record_disconnect(&mut self, consumer: Consumer) {
-        // Permitted by docs/durability.md#live-messages: a client that reconnects to another node can get a message again.
+        // Permitted by docs/spec/durability.md#live-messages: a client that reconnects to another node can get a message again.
         self.delivered_on_connection.remove(&consumer);
     }
 

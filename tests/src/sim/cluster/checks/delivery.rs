@@ -70,7 +70,7 @@ impl Model {
     /// Checks a message's delivery against its pattern. Returns the error that its sender may get, as an index into
     /// [`ERRORS`](crate::patterns::ERRORS), and whether that error is mandatory.
     fn check_delivery(&self, message: &Message, tick: u64, time: u64) -> Result<Option<(usize, bool)>, String> {
-        // Permitted by docs/durability.md#live-messages: delivery is guaranteed only while sender and receiver stay connected.
+        // Permitted by docs/spec/durability.md#live-messages: delivery is guaranteed only while sender and receiver stay connected.
         let is_guaranteed = self.strict.is_some() || self.clients[message.sender].is_connected();
         match expected_outcome(self.channels[message.channel].pattern, message.verb) {
             Expected::Malformed => Ok(Some((0, true))),
@@ -106,7 +106,7 @@ impl Model {
                     (true, Some(origin)) if is_guaranteed && origin.is_connected() && was_subscribed(origin) => {
                         Err("the reply was lost although both clients stayed connected".to_owned())
                     }
-                    // Permitted by docs/durability.md#live-messages: a reply to a client whose node has failed is lost without
+                    // Permitted by docs/spec/durability.md#live-messages: a reply to a client whose node has failed is lost without
                     // an error.
                     (true, _) => Ok(Some((2, to.is_none_or(|to| !self.lost_its_node(to))))),
                     (false, _) => Ok(None),
@@ -131,7 +131,7 @@ impl Model {
         if returned_to_sender && let Some(other) = self.find_connected_worker(message, promise, tick) {
             return Err(format!("it returned to its sender although worker {other} was connected"));
         }
-        // Permitted by docs/patterns.md#push-pull: jobs for a worker that disconnects, or whose node fails, are lost.
+        // Permitted by docs/spec/patterns.md#push-pull: jobs for a worker that disconnects, or whose node fails, are lost.
         if is_guaranteed && message.deliveries.is_empty() && !self.has_receiver_left(message, promise, time) {
             let other = self.find_connected_worker(message, promise, tick);
             if promise.fallback == Fallback::ReturnToSender || other.is_some() {
@@ -190,7 +190,7 @@ impl Model {
             let is_on_channel = client.channel == Some(message.channel);
             *client_index != message.sender && is_on_channel && promise.is_for(client.role(false))
         });
-        // Permitted by docs/patterns.md#undeliverable-requests-and-replies: no error if the recipient disconnects meanwhile.
+        // Permitted by docs/spec/patterns.md#undeliverable-requests-and-replies: no error if the recipient disconnects meanwhile.
         others.all(|(_, client)| {
             let left =
                 client.ended.is_some_and(|(at, _)| at.time < time && !self.may_have_been_assigned(at.time, time));

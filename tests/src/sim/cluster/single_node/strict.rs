@@ -185,7 +185,7 @@ impl Model {
                 !has_joined && client.ended.is_none_or(|(at, _)| at < last_quiescent)
             };
             let channel = &self.channels[at];
-            // Permitted by docs/patterns.md#push-pull: the distribution is exact for a fixed set of workers, and skips a worker
+            // Permitted by docs/spec/patterns.md#push-pull: the distribution is exact for a fixed set of workers, and skips a worker
             // for its own message.
             if !guarantee(channel.pattern).one
                 || with_sending_workers.contains(&at)

@@ -1,0 +1,3 @@
+import { memoryStore } from 'wrs-client/ai/server';
+
+export const store = memoryStore();
