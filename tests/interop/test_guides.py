@@ -1,4 +1,4 @@
-"""Every guide, and every README of an example, has a test that follows it from start to end, with reader.py or tests/browser/reader.mjs."""
+"""Every guide, and every example that extends one, has a test that follows it from start to end, with reader.py or tests/browser/reader.mjs."""
 
 import pathlib
 import re
@@ -10,8 +10,8 @@ from reader import Reader, code_blocks
 
 # The index is generated from docs/lib.rs, and a test of the repository keeps it current.
 GUIDES = re.findall(r"\]\(([\w-]+)\.md\)", (ROOT / "docs/README.md").read_text().split("\n## Guides\n")[1].split("\n## ")[0])
-# test_docs.py and test_pattern_samples.py run examples/patterns, which does not start from the quick start.
-EXAMPLES = [f"examples/{path.parent.name}" for path in ROOT.glob("examples/*/README.md") if path.parent.name != "patterns"]
+# The table of the examples that extend the manual. test_docs.py and test_pattern_samples.py run `patterns`, which needs no quick start.
+EXAMPLES = [f"examples/{name}" for name in re.findall(r"^\| \[`([\w-]+)`\]", (ROOT / "examples/README.md").read_text(), re.MULTILINE) if name != "patterns"]
 # This file is left out, because its own calls are incomplete on purpose.
 TESTS = [path for pattern in ("browser/*.mjs", "interop/test_*.py") for path in (ROOT / "tests").glob(pattern) if path.name != "test_guides.py"]
 
