@@ -85,10 +85,10 @@ describe('the manual', { skip: withoutChromium }, () => {
     const expected = {
       reconnect: 'history', expire: 'expiry', persist: 'durability', 'server-sent events': 'subscribe', webhook: 'webhooks', publish: 'publish',
       llm: 'guide-stream', progress: 'guide-job', test: 'testing', testing: 'testing', CORS: 'configuration', cors: 'configuration', rails: 'backend',
-      php: 'guide-live', vue: 'views', svelte: 'views', useChat: 'guide-stream', logout: 'guide-live', cron: 'schedules', pause: 'queue-operations',
+      php: 'examples', vue: 'views', svelte: 'views', useChat: 'guide-stream', logout: 'users', cron: 'schedules', pause: 'queue-operations',
       django: 'django', security: 'security', changelog: 'changelog', upgrade: 'production', 'private channel': 'users', 'private channels': 'users',
-      timer: 'guide-tasks', 'let users add tasks': 'guide-tasks', leaderboard: 'guide-tasks', 'run multiple servers': 'scaling',
-      'dead letter': 'queue-operations', docker: 'install', kuber: 'deployment', bullmq: 'guide-migrate', keycloak: 'providers',
+      auction: 'examples', 'let users add tasks': 'examples', leaderboard: 'examples', 'run multiple servers': 'scaling',
+      'dead letter': 'queue-operations', docker: 'install', kuber: 'deployment', bullmq: 'guide-migrate', 'pg-boss': 'guide-migrate', keycloak: 'providers',
     };
     for (const [word, name] of Object.entries(expected)) {
       await page.fill('#search', word);
