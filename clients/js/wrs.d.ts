@@ -153,6 +153,8 @@ export interface PublishOptions {
    * new time wins, also over a task that waits for a retry. It needs the right to manage the queue.
    */
   replace?: boolean;
+  /** On a work queue: from -100 to 100, and a higher one starts first. A user's JWT may not set it. */
+  priority?: number;
   /** A channel token or a scoped token. */
   token?: string;
 }
@@ -167,6 +169,8 @@ export interface Receipt {
   readonly clients: number;
   /** The group of a task. It is missing if the channel has ignored it. */
   readonly group?: string;
+  /** Present if the key was already stored. The first data and options then apply. */
+  readonly isRepeat?: boolean;
 }
 
 /** The error with which `publish` and `refresh` reject. */
@@ -177,6 +181,8 @@ export interface RequestError extends Error {
   readonly isUncertain: boolean;
   /** The server's error code, such as `may-not-send`. */
   readonly code?: string;
+  /** With the code `group-full`, the group that is full. */
+  readonly group?: string;
 }
 
 export interface MessageOfSubscription extends MessageOfChannel {

@@ -10,11 +10,12 @@ import { endOfIteration, now } from './clock.js';
 import { Delivery, relayError, retryPending, sendAttempt } from './delivery.js';
 import { JsonText, RelayError } from './http.js';
 import { KEY_LENGTH_MAX, UNSETTLED_MAX } from './keys.js';
+import { ignoredOption } from './responses.js';
 
 /** @import { Http } from './http.js' */
 /** @import { Publisher } from './keys.js' */
 /** @import { Receipt } from './types.js' */
-/** @typedef {{ fields: string, size: number, hasKey: boolean, group?: string | number }} Message `fields` is JSON without its braces. */
+/** @typedef {{ fields: string, size: number, hasKey: boolean, hasPriority: boolean, group?: string | number }} Message `fields` is JSON without its braces. */
 /** @typedef {{ deliveries: ChannelDelivery[], room: number, window: number, isFailing: boolean, done: Promise<void> }} Batch */
 /** @typedef {{ batches: ChannelDelivery[][], room: number, done: Promise<void> }} SharedRequest */
 
@@ -37,6 +38,9 @@ const SEPARATE_REQUESTS_MAX = 32;
 /** The start of a channel's name up to its first colon, or `''` for an id. @param {string} channel */
 const namespaceOf = (channel) => /^[^:]*:/.exec(channel)?.[0] ?? '';
 
+/** @param {string} channel @param {string | number} [group] */
+const laneOf = (channel, group) => (group || group === 0 ? `${channel} ${group}` : undefined);
+
 /** What a message for one channel adds to a request. @param {{ message: Message, channel: string }} delivery */
 export const sizeOf = ({ message, channel }) =>
   message.size + Buffer.byteLength(JSON.stringify([channel])) + ENVELOPE_BYTES;
@@ -53,6 +57,7 @@ export function encodeMessage(message) {
     fields,
     size: Buffer.byteLength(fields),
     hasKey: message.key !== undefined,
+    hasPriority: message.priority !== undefined,
     group: message.group,
   };
 }
@@ -77,8 +82,7 @@ export class ChannelDelivery extends Delivery {
 
   /** Deliveries with the same value must be stored in order. A message without a group has none. */
   get lane() {
-    const { group } = this.message;
-    return group || group === 0 ? `${this.channel} ${group}` : undefined;
+    return laneOf(this.channel, this.message.group);
   }
 
   /** Deliveries with the same value count towards the same `groupSize`. A user's tasks without a group share one. */
@@ -126,11 +130,19 @@ export class Batcher {
   }
 
   /**
-   * Calls `send` after the earlier publishes to `channels`, and makes the later ones wait for it.
-   * @template T @param {string[]} channels @param {() => Promise<T>} send
+   * Calls `send` after the earlier publishes to the channels of `targets`, and makes the later ones wait for it. Of the tasks that wait
+   * for a full group, only those of the groups in `targets` come first.
+   * @template T @param {{ channel: string, group?: string }[]} targets @param {() => Promise<T>} send
    */
-  async inTurn(channels, send) {
-    const result = Promise.all(channels.map((channel) => this.flush(channel))).then(send);
+  async inTurn(targets, send) {
+    const channels = [...new Set(targets.map(({ channel }) => channel))];
+    const flushFullGroups = () =>
+      targets.flatMap(
+        ({ channel, group }) => this.#fullGroups.get(laneOf(channel, group) ?? channel)?.batcher.flush(channel) ?? [],
+      );
+    const result = Promise.all(channels.map((channel) => this.flush(channel)))
+      .then(() => Promise.all(flushFullGroups()))
+      .then(send);
     const end = () => {
       for (const channel of channels) if (this.#newest.get(channel) === turn) this.#newest.delete(channel);
     };
@@ -400,10 +412,10 @@ function releaseFinished(deliveries) {
 }
 
 /** The error of a message that was not sent. @param {string} scope @param {RelayError} cause */
-export function heldBack(scope, { message, status, code, retryAfter }) {
+export function heldBack(scope, { message, status, code, retryAfter, group }) {
   return Object.assign(
     new RelayError(`An earlier message of the ${scope} has failed: ${message}`, status, code, retryAfter),
-    { isUncertain: false },
+    { isUncertain: false, group },
   );
 }
 
@@ -417,16 +429,15 @@ export function recordResults(deliveries, { data, message }) {
 }
 
 /** @param {ChannelDelivery} delivery @param {any} result @param {string} [explanation] */
-function readResult({ channel }, result, explanation) {
-  const { status, code, retryAfter, cursor = null, clients = 0 } = result;
+function readResult({ channel, message }, result, explanation) {
+  const { status, code, retryAfter, cursor = null, clients = 0, group = null } = result;
   if (status >= 300) {
-    return new RelayError(
-      explanation ?? `The message for ${channel} was refused with ${status} ${code ?? ''}`.trim(),
-      status,
-      code,
-      retryAfter,
-    );
+    const text = explanation ?? `The message for ${channel} was refused with ${status} ${code ?? ''}`.trim();
+    return Object.assign(new RelayError(text, status, code, retryAfter), { group });
   }
+  if (result.repeated) return { cursor, clients, isRepeat: true };
+  if (message.hasPriority && !result.priority)
+    return ignoredOption(`${channel} has stored task ${cursor} as usual`, 'priority');
   return { cursor, clients };
 }
 

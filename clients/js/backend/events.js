@@ -73,6 +73,7 @@ export function parseTask(message, cancellation, queue = null, worker = null) {
   const task = /** @type {Task} */ (parseEvent(message));
   task.attempt = message.attempt;
   task.group = message.group ?? null;
+  task.priority = message.priority ?? 0;
   task.queue = queue;
   task.worker = worker;
   task.traceparent = message.traceparent ?? null;
@@ -87,6 +88,7 @@ export function parseTaskInfo(message) {
   return /** @type {TaskInfo} */ ({
     ...parseEvent(message),
     ...fields,
+    priority: message.priority ?? 0,
     isResultOmitted: Boolean(message.resultOmitted),
   });
 }

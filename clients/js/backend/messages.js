@@ -24,7 +24,7 @@ export function toMessage(content, options, span) {
  * @param {{ type?: string, data: string }} content @param {Options<'publish'>} options @param {Span} [span]
  */
 export function messageFields(content, options, span) {
-  const { name, user, key, delay, at, group, replace, traceparent, tracestate } = options;
+  const { name, user, key, delay, at, group, replace, priority, traceparent, tracestate } = options;
   return {
     type: content.type,
     data: content.data,
@@ -35,6 +35,7 @@ export function messageFields(content, options, span) {
     at,
     group,
     replace: replace || undefined,
+    priority: priority || undefined,
     ...(traceparent ? { traceparent, tracestate } : span?.traceContext()),
   };
 }
@@ -66,12 +67,16 @@ export function summarize(channels, outcomes) {
     new Map([...outcomes].filter(([, outcome]) => outcome instanceof RelayError))
   );
   if (!failed.size) return channels.map((each) => outcomes.get(each));
-  const [[channel, { message, status, code, retryAfter }]] = failed;
+  const [[channel, { message, status, code, retryAfter, group }]] = failed;
   const error = new RelayError(
     `The message was not confirmed for ${failed.size} of ${outcomes.size} channels. The first is ${channel}: ${message}`,
     status,
     code,
     retryAfter,
   );
-  return Object.assign(error, { failed, isUncertain: [...failed.values()].some(({ isUncertain }) => isUncertain) });
+  return Object.assign(error, {
+    failed,
+    group,
+    isUncertain: [...failed.values()].some(({ isUncertain }) => isUncertain),
+  });
 }

@@ -11,7 +11,9 @@ import {
   toFlag,
   toFunction,
   toId,
+  toInteger,
   toList,
+  toPause,
   toSeconds,
   toSignal,
   toTask,
@@ -33,7 +35,7 @@ const json = (/** @type {string} */ _, /** @type {unknown} */ value) => value;
 const OPTIONS = {
   'new Relay': { retryFor: toSeconds, fetch: optional(toFunction) },
   'new Nack': { delay: retryDelay, at: time, dead: flag },
-  'new Release': { delay: retryDelay, at: time, pause: flag },
+  'new Release': { delay: retryDelay, at: time, pause: optional(toPause) },
   publish: {
     name: text,
     user: id,
@@ -42,6 +44,7 @@ const OPTIONS = {
     at: time,
     group: id,
     replace: flag,
+    priority: optional(toInteger),
     traceparent: text,
     tracestate: text,
   },
@@ -61,7 +64,9 @@ const OPTIONS = {
     stop: signal,
   },
   result: { timeout: seconds },
-  resume: {},
+  groups: { limit: optional(toCount), group: toId },
+  pause: { group: toId },
+  resume: { group: toId },
   drain: { delayed: toFlag },
   schedule: { timezone: text, data: json },
   // A token without a list gets all that the rules allow, so `null` must not drop one.

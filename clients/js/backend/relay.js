@@ -2,6 +2,7 @@
 import { checkPath } from '../src/segments.js';
 import { Batcher } from './batcher.js';
 import { Feed, follow, loadHistory, loadOccupancy } from './follow.js';
+import { cancelGroup, control, loadGroups } from './groups.js';
 import { Http, RelayError, channelPath, checkName, duration, encodeSegment } from './http.js';
 import { readItems, summarize, toMessage } from './messages.js';
 import { readOptions } from './options.js';
@@ -19,11 +20,14 @@ import { Worker, checkHandler } from './worker.js';
 /** @import { Span } from './tracing.js' */
 /** @import { Duration, FollowOptions, Id, List, OutgoingMessage, PublishOptions, RelayOptions, StreamOptions, StreamWriter, Task, WorkOptions } from './types.js' */
 
-/** Ignoring `group` would affect the tasks of all groups. @param {'pause' | 'resume'} method @param {unknown} argument */
-function refuseGroup(method, argument) {
-  if ('group' in Object(argument)) {
-    throw new TypeError(`${method} applies to the whole queue, and cannot be limited to a group.`);
-  }
+/**
+ * Reads options with which a `group` selects a part of a queue. A misspelled or undefined one must not select all of it.
+ * @template {'groups' | 'pause' | 'resume'} C @param {C} call @param {object} options
+ */
+function readSelection(call, options) {
+  const read = readOptions(call, options, true);
+  if ('group' in options) toId('group', options.group);
+  return read;
 }
 
 /** @param {string} name */
@@ -78,8 +82,10 @@ export class Relay {
     const items = readItems(messages);
     if (!items.length) return [];
     const span = tracer()?.startSend(items.map(({ channel }) => String(channel)));
-    const channels = [...new Set(items.flatMap(({ channel }) => channel))];
-    const send = () => this.#publisher.inTurn(channels, () => publishMany(this.#http, items, span));
+    const targets = items.flatMap(({ channel, options: { group } }) =>
+      [channel].flat().map((each) => ({ channel: each, group })),
+    );
+    const send = () => this.#publisher.inTurn(targets, () => publishMany(this.#http, items, span));
     try {
       return await (span ? span.run(send) : send());
     } catch (error) {
@@ -163,18 +169,20 @@ export class Relay {
     await (stop ? run(stop) : untilSignal(run));
   }
 
-  /** @param {string} queue @param {Duration | null} [seconds] */
-  async pause(queue, seconds) {
-    refuseGroup('pause', seconds);
+  /** @param {string} queue @param {Duration | null} [seconds] @param {{ group?: Id }} options */
+  async pause(queue, seconds, options = {}) {
     const length = duration(optional(toFiniteSeconds)('seconds', seconds));
-    await this.#http.request('POST', channelPath(queue, 'pause'), length && { for: length });
+    await control(this.#http, queue, 'pause', readSelection('pause', options).group, length && { for: length });
   }
 
-  /** @param {string} queue */
+  /** @param {string} queue @param {{ group?: Id }} options */
   async resume(queue, options = {}) {
-    refuseGroup('resume', options);
-    readOptions('resume', options);
-    await this.#http.request('POST', channelPath(queue, 'resume'));
+    await control(this.#http, queue, 'resume', readSelection('resume', options).group);
+  }
+
+  /** @param {string} queue @param {{ limit?: number, group?: Id }} options */
+  async groups(queue, options = {}) {
+    return loadGroups(this.#http, queue, readSelection('groups', options));
   }
 
   /** @param {string} queue @param {string} cursor */
@@ -200,21 +208,7 @@ export class Relay {
 
   /** @param {string} queue @param {Id} group */
   async cancelGroup(queue, group) {
-    // Without a group, this route cancels the tasks of all groups.
-    const name = encodeSegment(toId('group', group));
-    let count = 0;
-    // Cancelling any other task activates a blocked one, which a worker could then lease.
-    for (const state of ['blocked', 'delayed', 'ready']) {
-      const path = `${channelPath(queue, 'tasks', 'all', 'cancel')}?state=${state}&group=${name}`;
-      try {
-        count += (await this.#http.request('POST', path, undefined, { needs: 'data' })).data.count;
-      } catch (error) {
-        // A namespace's queue exists only after its first task.
-        if (error instanceof RelayError && error.code === 'no-channel') break;
-        throw error;
-      }
-    }
-    return count;
+    return cancelGroup(this.#http, queue, toId('group', group));
   }
 
   /** @param {string} name @param {unknown} queue Or one object with all other arguments. @param {unknown} [cron] @param {unknown} options @returns {Promise<any>} */

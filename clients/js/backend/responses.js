@@ -11,6 +11,8 @@ export class RelayError extends Error {
   failed = new Map();
   /** @type {import('./types.js').RelayError['results']} */
   results = [];
+  /** @type {string | null} */
+  group = null;
 
   /** @param {string} message @param {string | null} code */
   constructor(message, status = 0, code = null, retryAfter = 0) {
@@ -66,7 +68,7 @@ export function refusal(exchange, body, method, url) {
   const retryAfter = Number(exchange.header('retry-after')) || 0;
   // wrs sends both, but not always a `code`. The JSON of a gateway often has one of the two.
   if (message && exchange.header('content-type')?.startsWith('application/problem+json')) {
-    return new RelayError(message, status, code, retryAfter);
+    return Object.assign(new RelayError(message, status, code, retryAfter), { group: asText(problem.group) });
   }
   const location = status < 400 && exchange.header('location');
   let text = describeForeign(status, method, url);
@@ -82,6 +84,18 @@ export function refusal(exchange, body, method, url) {
 export function hasExpectedBody(body, needs) {
   if (needs === 'success') return /^Success/.test(body?.message);
   return (needs === 'data' ? body?.data : body) !== undefined;
+}
+
+/** The error for a success that does not confirm an option. @param {string} effect @param {string} option */
+export function ignoredOption(effect, option) {
+  const text = `${effect}, because it has ignored "${option}". That needs wrs 0.12.`;
+  return Object.assign(new RelayError(text, 501), { isUncertain: true });
+}
+
+/** Whether a request that is new in 0.12 may have been refused for that reason, by a node of 0.11 or by a newer one beside it. @param {RelayError} error */
+export function mayNeedUpgrade(error) {
+  if (error instanceof ForeignResponse) return false;
+  return error.status === 400 || (error.status === 503 && error.message.includes('older version'));
 }
 
 /** The error for a success without the body that wrs would send. @param {number} status @param {string} method @param {string} url */

@@ -4,9 +4,11 @@
 // a long poll asks for the slots that stay free. Each request reserves the slots that it asks for, so acks need not wait for the poll.
 import { ACK_WITHOUT_RESULT, batchBody, takeBatch } from './acks.js';
 import { endOfIteration, now, sleep } from './clock.js';
+import { relayError } from './delivery.js';
 import { errorText } from './failure.js';
 import { Backoff, JsonText, RelayError, channelPath, duration, temporary, warn, warnOfRetry } from './http.js';
 import { isSuspect, postponement, quarantine } from './quarantine.js';
+import { mayNeedUpgrade } from './responses.js';
 
 /** @import { Finished } from './acks.js' */
 /** @import { Http } from './http.js' */
@@ -267,13 +269,30 @@ export class Slots {
     else if (!this.#isScheduled) this.#advanceSoon();
   }
 
+  /** Sends a release that pauses its group, or else a plain one. @param {string} path @param {OutcomeOptions} options */
+  async #pauseGroup(path, options) {
+    let cause = 'The server has ignored the option.';
+    try {
+      if ((await this.#post(path, options)).data?.pause === 'group') return;
+    } catch (caught) {
+      const error = relayError(caught);
+      if (!mayNeedUpgrade(error) && error.code !== 'too-many-paused-groups') throw error;
+      // Retries would let the lease expire, which costs an attempt. Pausing the queue instead would stop the other groups.
+      await this.#post(path, { ...options, pause: undefined });
+      cause = error.message;
+    }
+    warn(`A task of ${this.#queue} was released without pausing its group: ${cause}`);
+  }
+
   /** Sends one outcome on its own route, with retries. @param {Pick<Leased, 'lease' | 'cursor'>} task @param {Outcome} outcome */
   async #report({ lease, cursor }, { action, options, result }, since = now()) {
     this.#reporting += 1;
     quarantine.beginRequest();
     try {
       const body = result ? new JsonText(`{"result":${result}}`) : options;
-      await this.#http.retry(() => this.#post(channelPath(this.#queue, 'leases', lease, action), body), { since });
+      const path = channelPath(this.#queue, 'leases', lease, action);
+      const send = () => (options.pause === 'group' ? this.#pauseGroup(path, options) : this.#post(path, body));
+      await this.#http.retry(send, { since });
     } catch (error) {
       const { status, code, message } = /** @type {RelayError} */ (error);
       if (result) {

@@ -49,6 +49,8 @@ export interface Event {
 export interface Task extends Event {
   attempt: number;
   group: string | null;
+  /** It is 0 unless the task was added with another. */
+  priority?: number;
   /** The name of the queue. A task from a webhook has none. */
   queue: string | null;
   /** The name under which `work` has leased it: the host and the process id. */
@@ -68,7 +70,8 @@ export interface TaskInfo extends Event {
   state: 'ready' | 'delayed' | 'blocked' | 'leased' | 'dead' | 'succeeded' | 'cancelled' | 'replaced';
   attempts: number;
   group: string | null;
-  /** When a delayed task becomes ready. */
+  priority: number;
+  /** When a delayed or blocked task is due. */
   due: number | null;
   /** When the lease ends, unless it is extended. */
   deadline: number | null;
@@ -114,6 +117,31 @@ export interface Receipt {
   /** The position of a message or the id of a task. A channel without a history has none. */
   cursor: string | null;
   clients: number;
+  /** Present if the key was already stored, by an earlier call or by an attempt of this one. The first data and options then apply. */
+  isRepeat?: boolean;
+}
+
+/** The tasks of one group, in all and by state. The due tasks of a paused group are `blocked`. */
+export interface GroupInfo {
+  group: string;
+  tasks: number;
+  ready: number;
+  delayed: number;
+  blocked: number;
+  leased: number;
+  dead: number;
+  bytes: number;
+  /** Whether a publish gets `group-full`. */
+  isFull: boolean;
+  isPaused: boolean;
+  /** The end of a timed pause in Unix milliseconds. */
+  pausedUntil: number | null;
+}
+
+/** Groups of a queue, the largest first. */
+export interface Groups extends Array<GroupInfo> {
+  /** False while the server still counts the tasks that an older release has stored. */
+  readonly isComplete: boolean;
 }
 
 /** A `Date`, an exact Temporal value, or text with an offset, which the server judges. It is at most 366 days ahead, and a past time means now. */
@@ -162,6 +190,8 @@ export interface PublishOptions {
    * With `at`, it also replaces a task that waits after a release or a failure, and the new time wins. With `delay`, the earlier time does.
    */
   replace?: boolean;
+  /** From -100 to 100. A higher one starts first among the due tasks of its group. The default is 0. An ordered queue refuses it together with `group`. */
+  priority?: number | null;
   /** With `tracestate`, a W3C trace context for the worker of a task. It replaces the one that `instrument` adds. */
   traceparent?: string | null;
   tracestate?: string | null;
@@ -264,12 +294,12 @@ export class Relay {
   /** Calls `handler` for each task, which is acknowledged unless it throws. Resolves once the worker has stopped and all handlers have ended. */
   work(queue: string, handler: (task: Task) => unknown, options?: WorkOptions): Promise<void>;
   /**
-   * Starts no further leases on this queue, for any worker, until `resume` or for `seconds`. Running tasks and publishes continue. It never
+   * Starts no further leases on this queue, or of one `group`, until `resume` or for `seconds`. Running tasks and publishes continue. It never
    * shortens another pause.
    */
-  pause(queue: string, seconds?: Duration | null): Promise<void>;
-  /** Ends a pause. Both calls are safe to repeat. */
-  resume(queue: string): Promise<void>;
+  pause(queue: string, seconds?: Duration | null, options?: { group?: Id }): Promise<void>;
+  /** Ends the pause of a queue, or that of one `group`. Resuming a queue leaves its paused groups paused. Both calls are safe to repeat. */
+  resume(queue: string, options?: { group?: Id }): Promise<void>;
   /** Returns a task, or its record if it has finished in a queue with `keep`. Null if there is neither. */
   task(queue: string, cursor: string): Promise<TaskInfo | null>;
   /**
@@ -279,8 +309,13 @@ export class Relay {
   result(queue: string, cursor: string, options?: { timeout?: Duration | null }): Promise<any>;
   /** Deletes a task, and cancels its handler within about two seconds. False if the task was already gone. */
   cancel(queue: string, cursor: string): Promise<boolean>;
-  /** Deletes the waiting tasks of a group, and returns their number. Running tasks and dead letters stay. */
+  /**
+   * Deletes the waiting tasks of a group, and returns their number. A running task may finish, but never starts again. Dead letters stay.
+   * Until all nodes run wrs 0.12, a running task is still retried, and the call logs a warning.
+   */
   cancelGroup(queue: string, group: Id): Promise<number>;
+  /** Returns the `limit` groups with the most tasks, by default 20 and at most 100. With `group`, the list has exactly that one. */
+  groups(queue: string, options?: { limit?: number | null; group?: Id }): Promise<Groups>;
   /** Creates or replaces a schedule, and returns it. Repeating the call changes nothing. */
   schedule(name: string, queue: string, cron: string, options?: ScheduleSettings): Promise<Schedule>;
   schedule(name: string, options: ScheduleOptions): Promise<Schedule>;
@@ -302,6 +337,8 @@ export class RelayError extends Error {
   readonly isTemporary: boolean;
   /** Whether the request may have taken effect. */
   readonly isUncertain: boolean;
+  /** With the code `group-full`, the group that is full. */
+  readonly group: string | null;
   /** After a publish to a list, the channels that have failed. */
   readonly failed: Map<string, RelayError>;
   /** After `publishMany`, the receipt or the error of each message. */
@@ -353,12 +390,15 @@ export class Nack extends Error {
 /**
  * Throw it in a handler to give the task back without using an attempt. It runs again after `delay`, or at the time `at`.
  *
- * `pause` also pauses the whole queue until then. It needs the right to manage the queue, and fails the attempt without `delay` or `at`.
+ * `pause: true` also pauses the whole queue until then, and `pause: 'group'` only the task's group. If the server cannot pause that group,
+ * the worker logs why, and only releases the task.
+ *
+ * A pause needs the right to manage the queue, and fails the attempt without `delay` or `at`.
  * Without that right, the task still waits, the worker stops, and `work` rejects with the status 403.
  */
 export class Release extends Error {
-  constructor(delay?: RetryDelay, options?: { at?: DueTime; pause?: boolean });
-  constructor(options?: { delay?: RetryDelay; at?: DueTime; pause?: boolean });
+  constructor(delay?: RetryDelay, options?: { at?: DueTime; pause?: boolean | 'group' });
+  constructor(options?: { delay?: RetryDelay; at?: DueTime; pause?: boolean | 'group' });
 }
 
 /** The request is not from wrs, is too old, or is of another type than expected. */

@@ -112,10 +112,21 @@ export function toFlag(name, value) {
   throw refusal(name, 'true or false', value);
 }
 
+/** What a release pauses: nothing, the whole queue, or the group of its task. @param {string} name @param {unknown} value */
+export function toPause(name, value) {
+  if (typeof value === 'boolean' || value === 'group') return value;
+  throw refusal(name, 'true, false or "group"', value);
+}
+
+/** @param {string} name @param {any} value @returns {number} */
+export function toInteger(name, value) {
+  if (Number.isSafeInteger(value)) return value;
+  throw refusal(name, 'a whole number', value);
+}
+
 /** @param {string} name @param {any} value @returns {number} */
 export function toCount(name, value) {
-  if (!Number.isSafeInteger(value)) throw refusal(name, 'a whole number', value);
-  if (value < 1) throw new RangeError(`${name} must be at least 1.`);
+  if (toInteger(name, value) < 1) throw new RangeError(`${name} must be at least 1.`);
   return value;
 }
 

@@ -95,7 +95,7 @@ function outcomeOf(task, error) {
       ? { delay: duration(SECONDS_MAX) }
       : { delay: fault ? undefined : duration(retryDelay(error.delay)), at: error.at };
     // The server refuses a pause of no length, as from `Retry-After: 0`.
-    const pause = error.pause && due.delay !== duration(0) ? true : undefined;
+    const pause = error.pause && due.delay !== duration(0) ? error.pause : undefined;
     if (isRelease(error)) return { action: 'release', options: { ...due, pause } };
     const stack = stackText(error);
     return { action: 'nack', options: { ...due, dead: error.dead, error: errorText(error.message || fault), stack } };

@@ -16,8 +16,8 @@ export const STREAM_CLOSED = 4410;
 export const failure = (message, fields) => Object.assign(new Error(message), fields);
 
 /** The error for a failed operation. @param {Fields} result */
-export const errorOf = ({ message, status = 0, code }, isUncertain = false) =>
-  failure(message ?? code, { status, code, isUncertain });
+export const errorOf = ({ message, status = 0, code, group }, isUncertain = false) =>
+  failure(message ?? code, { status, code, group, isUncertain });
 
 /** The text of whatever a callback has thrown. @param {any} error */
 export const messageOf = (error) => String(error?.message ?? error);

@@ -135,7 +135,7 @@ async function reportOf(create) {
   const fetch = async (request) => {
     if (request.url.endsWith('/leases')) return Response.json({ data: [{ lease: 'l', cursor: 'a-1', attempt: 1 }] });
     report = { url: request.url, ...(await request.json()), stack: undefined };
-    return Response.json({ message: 'Success: done.' });
+    return Response.json({ message: 'Success: done.', data: { pause: report.pause } });
   };
   const handler = () => {
     stop.abort();

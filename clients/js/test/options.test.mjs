@@ -28,10 +28,7 @@ test('every method warns of an unknown option, once', async (t) => {
     work: () => relay.work('a', () => {}, { ...options, lease: 30 }),
     recheck: () => relay.recheck(options),
     ...Object.fromEntries(
-      ['closeStream', 'history', 'follow', 'followFeed', 'resume'].map((method) => [
-        method,
-        () => relay[method]('a', options),
-      ]),
+      ['closeStream', 'history', 'follow', 'followFeed'].map((method) => [method, () => relay[method]('a', options)]),
     ),
   };
   for (const call of [...Object.values(calls), ...Object.values(calls)]) await Promise.allSettled([call()]);
@@ -57,14 +54,6 @@ test('a warning names the right place', async (t) => {
     'publish ignores the unknown option "timeLimit". It is an option of work.',
     'work ignores the unknown option "limiter". Set "queue.rate" in the settings of the queue.',
   ]);
-});
-
-test('a group cannot be paused or resumed', async (t) => {
-  const { relay, fetch } = setUp(t);
-  for (const method of ['pause', 'resume']) {
-    await assert.rejects(relay[method]('jobs:a', { group: 'acme' }), { name: 'TypeError', message: /whole queue/ });
-  }
-  assert.equal(fetch.mock.callCount(), 0);
 });
 
 test('signToken drops no list of rights', () => {

@@ -4,6 +4,7 @@ from ._batch import Receipt
 from ._blocking import Feed, Relay, Stream, Subscription
 from ._errors import Nack, NoResult, RelayError, Release, StreamClosed
 from ._events import Event, History, Occupancy, Source, Task, TaskInfo
+from ._groups import GroupInfo, Groups
 from ._outbox import outbox_row
 from ._relay import AsyncFeed, AsyncRelay, AsyncSubscription
 from ._segments import segment
@@ -26,6 +27,8 @@ __all__ = [
     "AuthorizeRequest",
     "Event",
     "Feed",
+    "GroupInfo",
+    "Groups",
     "History",
     "Nack",
     "NoResult",

@@ -2,12 +2,13 @@
 
 import copy
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from ._delivery import Delivery
 from ._errors import RelayError
 from ._http import Encoded, Http, to_json
+from ._responses import ignored_option
 
 # The server's limit for one request.
 MESSAGES_MAX = 1000
@@ -23,6 +24,8 @@ class Receipt:
 
     cursor: str | None
     clients: int
+    is_repeat: bool = field(default=False, compare=False)
+    """Whether the key was already stored, by an earlier call or by an attempt of this one. The first data and options then apply."""
 
 
 class Entry(Delivery):
@@ -31,6 +34,7 @@ class Entry(Delivery):
     def __init__(self, channel: str, message: dict[str, Any]) -> None:
         super().__init__()
         self.channel = channel
+        self.has_priority = "priority" in message
         self.json = to_json(message | {"channels": [channel]}).encode()
 
     @property
@@ -41,17 +45,22 @@ class Entry(Delivery):
         self.json = b'%b,"key":"%b"}' % (self.json[:-1], key.encode())
 
 
-def read_results(response: Any, channels: Sequence[str]) -> list[Receipt | RelayError]:
+def read_results(response: Any, sent: Sequence[tuple[str, bool]]) -> list[Receipt | RelayError]:
+    """`sent` has each message's channel, and whether it has a priority."""
     results: list[Receipt | RelayError] = []
     # The response explains only its first failure.
     explanation = response.get("message")
-    for channel, result in zip(channels, response["data"], strict=True):
+    for (channel, has_priority), result in zip(sent, response["data"], strict=True):
         status, code = result["status"], result.get("code")
         if status < 300:
-            results.append(Receipt(result.get("cursor"), result.get("clients", 0)))
+            receipt = Receipt(result.get("cursor"), result.get("clients", 0), bool(result.get("repeated")))
+            if has_priority and not (result.get("priority") or receipt.is_repeat):
+                results.append(ignored_option(f"{channel} has stored task {receipt.cursor} as usual", "priority"))
+            else:
+                results.append(receipt)
             continue
         text = explanation or f"The message for {channel} was refused with {status} {code or ''}".strip()
-        results.append(RelayError(text, status, code, result.get("retryAfter", 0)))
+        results.append(RelayError(text, status, code, result.get("retryAfter", 0), group=result.get("group")))
         explanation = None
     return results
 
@@ -91,6 +100,7 @@ async def send_batch(http: Http, entries: Sequence[Entry]) -> bool:
         # A mock with a fixed response has one result, however many calls happen to overlap.
         record_for_each(entries, RelayError("The response lacks a result for the message.", code="no-response"))
         return False
-    for entry, result in zip(entries, read_results(response, [entry.channel for entry in entries]), strict=True):
+    results = read_results(response, [(entry.channel, entry.has_priority) for entry in entries])
+    for entry, result in zip(entries, results, strict=True):
         entry.record(result)
     return True

@@ -135,6 +135,7 @@ class Relay:
         at: Time | None = ...,
         group: Id | None = ...,
         replace: bool = ...,
+        priority: int | None = ...,
         traceparent: str | None = ...,
         tracestate: str | None = ...,
     ) -> Receipt: ...
@@ -152,6 +153,7 @@ class Relay:
         at: Time | None = ...,
         group: Id | None = ...,
         replace: bool = ...,
+        priority: int | None = ...,
         traceparent: str | None = ...,
         tracestate: str | None = ...,
     ) -> list[Receipt]: ...
@@ -170,6 +172,7 @@ class Relay:
     result = _blocking(Client.result)
     cancel = _blocking(Client.cancel)
     cancel_group = _blocking(Client.cancel_group)
+    groups = _blocking(Client.groups)
     pause = _blocking(Client.pause)
     resume = _blocking(Client.resume)
     schedule = _blocking(Client.schedule)

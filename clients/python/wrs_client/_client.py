@@ -9,6 +9,7 @@ from ._batch import Receipt
 from ._errors import RelayError
 from ._events import History, Occupancy, TaskInfo, parse_event
 from ._follow import load_occupancy
+from ._groups import Groups, cancel_group, control, load_groups
 from ._http import Http, channel_path, duration, present, schedule_path
 from ._publish import encode, publish_one, publish_to_each, to_destination
 from ._publish_many import publish_many
@@ -21,6 +22,7 @@ from ._values import (
     Id,
     Time,
     optional,
+    to_count,
     to_finite_seconds,
     to_id,
     to_list,
@@ -32,6 +34,12 @@ from ._values import (
 HISTORY_PAGE = 1000
 # An error of `None` must not turn a failure into a Stop, which would acknowledge the stream's job.
 NO_ERROR: Any = object()
+# A group of `None`, as from a task that has none, must not select the whole queue.
+ALL_GROUPS: Any = object()
+
+
+def _selected(group: object) -> str | None:
+    return None if group is ALL_GROUPS else to_id("group", group)
 
 
 def _setting(value: object) -> object:
@@ -59,6 +67,7 @@ class Client:
         at: Time | None = ...,
         group: Id | None = ...,
         replace: bool = ...,
+        priority: int | None = ...,
         traceparent: str | None = ...,
         tracestate: str | None = ...,
     ) -> Receipt: ...
@@ -76,6 +85,7 @@ class Client:
         at: Time | None = ...,
         group: Id | None = ...,
         replace: bool = ...,
+        priority: int | None = ...,
         traceparent: str | None = ...,
         tracestate: str | None = ...,
     ) -> list[Receipt]: ...
@@ -92,6 +102,7 @@ class Client:
         at: Time | None = None,
         group: Id | None = None,
         replace: bool = False,
+        priority: int | None = None,
         traceparent: str | None = None,
         tracestate: str | None = None,
     ) -> Receipt | list[Receipt]:
@@ -107,9 +118,12 @@ class Client:
         and `user`, and has never been leased.
         With `at`, it also replaces a task that waits after a release or a failure, and the new time wins. With `delay`, the earlier time does.
 
+        `priority` is from -100 to 100, and a higher one starts first among the due tasks of its group. The default is 0. An ordered
+        queue refuses it together with a `group`.
+
         `traceparent` and `tracestate` reach the worker of a task. They replace the trace context that `instrument` adds.
         """
-        message = encode(data, name, user, key, delay, at, group, replace, traceparent, tracestate)
+        message = encode(data, name, user, key, delay, at, group, replace, priority, traceparent, tracestate)
         destination = to_destination(channel)
         with tracer().send(destination, name) as span:
             if "traceparent" not in message:
@@ -210,31 +224,27 @@ class Client:
         return True
 
     async def cancel_group(self, queue: str, group: Id) -> int:
-        """Deletes the waiting tasks of a group, and returns their number. Running tasks and dead letters stay."""
-        path, count = channel_path(queue, "tasks", "all", "cancel"), 0
-        # Cancelling any other task activates a blocked one, which a worker could then lease.
-        for state in ("blocked", "delayed", "ready"):
-            query = urlencode({"state": state, "group": to_id("group", group)})
-            try:
-                count += (await self._http.request("POST", f"{path}?{query}", needs="data"))["data"]["count"]
-            except RelayError as error:
-                # A namespace's queue exists only after its first task.
-                if error.code != "no-channel":
-                    raise
-                break
-        return count
+        """Deletes the waiting tasks of a group, and returns their number. A running task may finish, but never starts again.
 
-    async def pause(self, queue: str, seconds: Duration | None = None) -> None:
-        """Starts no further task of a queue until `resume`, or for `seconds`. Running tasks continue, and tasks can still be added.
+        Dead letters stay. Until all nodes run wrs 0.12, a running task is still retried, and the call logs a warning.
+        """
+        return await cancel_group(self._http, queue, to_id("group", group))
 
-        This never shortens another pause.
+    async def groups(self, queue: str, *, limit: int | None = None, group: Id = ALL_GROUPS) -> Groups:
+        """Returns the `limit` groups with the most tasks, by default 20 and at most 100. With `group`, the list has exactly that one."""
+        return await load_groups(self._http, queue, optional(to_count, "limit", limit), _selected(group))
+
+    async def pause(self, queue: str, seconds: Duration | None = None, *, group: Id = ALL_GROUPS) -> None:
+        """Starts no further task of a queue, or of one `group`, until `resume` or for `seconds`.
+
+        Running tasks continue, and tasks can still be added. This never shortens another pause.
         """
         body = None if seconds is None else {"for": duration(to_finite_seconds("seconds", seconds))}
-        await self._http.request("POST", channel_path(queue, "pause"), body)
+        await control(self._http, queue, "pause", _selected(group), body)
 
-    async def resume(self, queue: str) -> None:
-        """Ends the pause of a queue, if it has one."""
-        await self._http.request("POST", channel_path(queue, "resume"))
+    async def resume(self, queue: str, *, group: Id = ALL_GROUPS) -> None:
+        """Ends the pause of a queue, or that of one `group`. Resuming a queue leaves its paused groups paused."""
+        await control(self._http, queue, "resume", _selected(group))
 
     async def schedule(
         self, name: str, queue: str, cron: str, timezone: str | tzinfo | None = None, data: Any = None

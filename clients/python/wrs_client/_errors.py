@@ -3,7 +3,7 @@
 from typing import Any, Literal
 
 from ._events import TaskInfo
-from ._values import Duration, Time, due_time, is_number, optional, to_flag, to_seconds
+from ._values import Duration, Pause, Time, due_time, is_number, optional, to_flag, to_pause, to_seconds
 
 NoResultReason = Literal["dead", "cancelled", "replaced", "missing", "omitted"]
 RetryDelay = Duration | None
@@ -22,11 +22,14 @@ class RelayError(Exception):
         retry_after: float = 0,
         *,
         is_uncertain: bool = False,
+        group: str | None = None,
     ) -> None:
         super().__init__(message)
         self.status = status
         self.code = code
         self.retry_after = retry_after
+        self.group = group
+        """With the code `group-full`, the group that is full."""
         self.failed: dict[str, RelayError] = {}
         """After a publish to a list of channels, the error of each channel that has failed. The others have the message."""
         self.results: list[Any] = []
@@ -98,16 +101,19 @@ class Nack(Exception):
 class Release(Exception):
     """Raise it in a handler to give the task back without using an attempt. It runs again after `delay`, or at the time `at`.
 
-    `pause` also pauses the whole queue until then. It needs the right to manage the queue, and fails the attempt without `delay` or `at`.
+    `pause=True` also pauses the whole queue until then, and `pause="group"` only the task's group. If the server cannot pause that
+    group, the worker logs why, and only releases the task.
+
+    A pause needs the right to manage the queue, and fails the attempt without `delay` or `at`.
     Without that right, the task still waits, the worker stops, and `work` raises a `RelayError` with the status 403.
     """
 
     # A subclass need not call `__init__`.
     at: Time | None = None
-    pause = False
+    pause: Pause = False
 
-    def __init__(self, delay: RetryDelay = None, *, at: Time | None = None, pause: bool = False) -> None:
+    def __init__(self, delay: RetryDelay = None, *, at: Time | None = None, pause: Pause = False) -> None:
         super().__init__()
         self.delay = _checked(delay)
         self.at = due_time(at, delay)
-        self.pause = bool(optional(to_flag, "pause", pause))
+        self.pause = optional(to_pause, "pause", pause) or False

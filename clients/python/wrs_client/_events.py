@@ -59,6 +59,7 @@ class Task(Event):
 
     attempt: int
     group: str | None = None
+    priority: int = 0
     queue: str | None = field(default=None, compare=False)
     """The queue that `work` has leased it from. A task from a webhook has none."""
     worker: str | None = field(default=None, compare=False)
@@ -77,8 +78,9 @@ class TaskInfo(Event):
     state: Literal["ready", "delayed", "blocked", "leased", "dead", "succeeded", "cancelled", "replaced"]
     attempts: int
     group: str | None = None
+    priority: int = 0
     due: int | None = None
-    """When a delayed task becomes ready."""
+    """When a delayed or blocked task is due."""
     deadline: int | None = None
     """When the lease ends, unless it is extended."""
     worker: str | None = None
@@ -109,7 +111,7 @@ def parse_event(message: dict[str, Any]) -> Event:
 
 def parse_task(message: dict[str, Any], **more: Any) -> Task:
     optional: dict[str, Any] = {key: message.get(key) for key in ("group", "traceparent", "tracestate")}
-    return Task(**_fields(message), attempt=message["attempt"], **optional, **more)
+    return Task(**_fields(message), attempt=message["attempt"], priority=message.get("priority", 0), **optional, **more)
 
 
 def parse_task_info(message: dict[str, Any]) -> TaskInfo:
@@ -121,6 +123,7 @@ def parse_task_info(message: dict[str, Any]) -> TaskInfo:
         **optional,
         state=message["state"],
         attempts=message["attempts"],
+        priority=message.get("priority", 0),
         started_at=message.get("startedAt"),
         finished_at=message.get("finishedAt"),
         failed_at=message.get("failedAt"),

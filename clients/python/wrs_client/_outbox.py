@@ -24,6 +24,7 @@ def outbox_row(
     at: Time | None = None,
     group: Id | None = None,
     replace: bool = False,
+    priority: int | None = None,
     traceparent: str | None = None,
     tracestate: str | None = None,
 ) -> tuple[str, str, str]:
@@ -31,7 +32,7 @@ def outbox_row(
 
     The arguments are those of `publish`, for one channel. A `delay` counts from the insert.
     """
-    options = encode(data, name, user, key, delay, at, group, replace, traceparent, tracestate)
+    options = encode(data, name, user, key, delay, at, group, replace, priority, traceparent, tracestate)
     channel, text = to_text("channel", check_segment(channel)), to_text("data", options.pop("data"))
     if UNSTORABLE.search(text):
         raise ValueError("data has a NUL or half of a surrogate pair, which PostgreSQL cannot store. Pass it as bytes.")

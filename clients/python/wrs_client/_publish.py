@@ -21,6 +21,7 @@ from ._values import (
     to_finite_seconds,
     to_flag,
     to_id,
+    to_integer,
     to_list,
     to_text,
 )
@@ -40,6 +41,7 @@ def encode(
     at: Time | None = None,
     group: Id | None = None,
     replace: bool = False,
+    priority: int | None = None,
     traceparent: str | None = None,
     tracestate: str | None = None,
 ) -> dict[str, Any]:
@@ -52,6 +54,7 @@ def encode(
             "delay": duration(optional(to_finite_seconds, "delay", delay)),
             "at": due_time(at, delay),
             "group": optional(to_id, "group", group),
+            "priority": optional(to_integer, "priority", priority) or None,
         }
     )
     if optional(to_flag, "replace", replace):
@@ -97,7 +100,7 @@ def summarize(channels: Sequence[str], outcomes: dict[str, Receipt | RelayError]
         text = f"The message was not confirmed for {len(failed)} of {len(outcomes)} channels. The first is {channel}: {first}"
         is_uncertain = any(error.is_uncertain for error in failed.values())
         kind = NotSent if isinstance(first, NotSent) and not is_uncertain else RelayError
-        summary = kind(text, first.status, first.code, first.retry_after, is_uncertain=is_uncertain)
+        summary = kind(text, first.status, first.code, first.retry_after, is_uncertain=is_uncertain, group=first.group)
         summary.failed = failed
         return summary
     return [receipt for channel in channels if isinstance(receipt := outcomes[channel], Receipt)]
@@ -141,4 +144,4 @@ async def _send(http: Http, channels: dict[str, Delivery], message: dict[str, An
     response = await send_attempt(
         http, "/messages", {"messages": [message | {"channels": list(channels)}]}, list(channels.values())
     )
-    return read_results(response, list(channels))
+    return read_results(response, [(channel, "priority" in message) for channel in channels])

@@ -115,7 +115,7 @@ class _List:
                 text = (
                     f"An earlier message of the {'channel' if entry.channel in causes else 'list'} has failed: {cause}"
                 )
-                entry.record(NotSent(text, cause.status, cause.code, cause.retry_after))
+                entry.record(NotSent(text, cause.status, cause.code, cause.retry_after, group=cause.group))
 
     async def _retry_until_progress(self, error: RelayError) -> RelayError | None:
         count = len(self._unstored)

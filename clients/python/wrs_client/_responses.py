@@ -53,7 +53,7 @@ def refusal(response: httpx.Response, method: str, url: str) -> RelayError:
     retry_after = int(header) if (header := headers.get("retry-after", "")).isdecimal() else 0
     # Every release sends both, but not always a `code`. The JSON of a gateway often has one of the two.
     if message and headers.get("content-type", "").startswith("application/problem+json"):
-        return RelayError(message, status, code, retry_after)
+        return RelayError(message, status, code, retry_after, group=_text(problem.get("group")))
     text = _describe_foreign(status, method, url)
     if status < 400 and "location" in headers:
         text += f". It redirects to {without_secrets(headers['location'])}"
@@ -67,6 +67,23 @@ def unexpected_body(status: int, method: str, url: str) -> ForeignResponse:
     """The error for a success without the body that wrs would send."""
     text = f"{_describe_foreign(status, method, url)}, or the route does not return JSON."
     return ForeignResponse(text, status, is_uncertain=True)
+
+
+def confirmation(response: dict[str, Any], option: str) -> Any:
+    """The value that the server has applied for an option."""
+    return (response.get("data") or {}).get(option)
+
+
+def ignored_option(effect: str, option: str) -> RelayError:
+    """The error for a success that does not confirm an option."""
+    return RelayError(f'{effect}, because it has ignored "{option}". That needs wrs 0.12.', 501, is_uncertain=True)
+
+
+def may_need_upgrade(error: RelayError) -> bool:
+    """Whether a request that is new in 0.12 may have been refused for that reason, by a node of 0.11 or by a newer one beside it."""
+    if isinstance(error, ForeignResponse):
+        return False
+    return error.status == 400 or (error.status == 503 and "older version" in str(error))
 
 
 def _text(value: Any) -> str | None:

@@ -10,7 +10,7 @@ import reprlib
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime, timedelta, tzinfo
 from decimal import Decimal
-from typing import Any, TypeIs
+from typing import Any, Literal, TypeIs
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -20,6 +20,8 @@ Time = datetime | str
 """A `datetime` with a time zone, or text with an offset, which the server judges."""
 Id = str | int | UUID
 """`7` and `"7"` are the same id."""
+Pause = bool | Literal["group"]
+"""What a release pauses: nothing, the whole queue, or the group of its task."""
 
 UNITS = {
     name: seconds
@@ -159,12 +161,24 @@ def to_flag(name: str, value: object) -> bool:
     raise refusal(name, "True or False", value)
 
 
+def to_pause(name: str, value: object) -> Pause:
+    if isinstance(value, bool):
+        return value
+    if isinstance(value, str) and value == "group":
+        return "group"
+    raise refusal(name, 'True, False or "group"', value)
+
+
+def to_integer(name: str, value: object) -> int:
+    if _is_integer(value):
+        return int(value)
+    raise refusal(name, "a whole number", value)
+
+
 def to_count(name: str, value: object) -> int:
-    if not _is_integer(value):
-        raise refusal(name, "a whole number", value)
-    if int(value) < 1:
+    if (count := to_integer(name, value)) < 1:
         raise ValueError(f"{name} must be at least 1.")
-    return int(value)
+    return count
 
 
 def to_fields(name: str, value: object) -> dict[str, Any]:

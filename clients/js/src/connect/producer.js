@@ -35,7 +35,7 @@ export class Producer {
   }
 
   /** @param {string} channel @param {unknown} data @param {import('../../wrs.d.ts').PublishOptions} [options] */
-  async publish(channel, data, { name, key, token, delay, at, group, replace } = {}) {
+  async publish(channel, data, { name, key, token, delay, at, group, replace, priority } = {}) {
     checkSegment(channel);
     // A number would be ambiguous: the backend's `Relay` takes seconds, and timers take milliseconds.
     if (typeof delay === 'number' && delay !== 0) {
@@ -62,10 +62,19 @@ export class Producer {
         at,
         group,
         replace: replace || undefined,
+        priority,
       };
       const quota = replace ? undefined : `${group} ${token}`;
       const result = await this.#enqueue(channel, { content, size, deadline, key, quota });
-      return { cursor: result.cursor, clients: result.clients, ...(result.group && { group: result.group }) };
+      if (priority && !result.priority && !result.repeated) {
+        throw errorOf({ message: 'Published, but "priority" was ignored.', status: 501 }, true);
+      }
+      return {
+        cursor: result.cursor,
+        clients: result.clients,
+        ...(result.group && { group: result.group }),
+        ...(result.repeated && { isRepeat: true }),
+      };
     } finally {
       this.#unsentSize -= size;
       this.#unsentCount--;

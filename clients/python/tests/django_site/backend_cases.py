@@ -14,6 +14,7 @@ import pytest
 import respx
 import site_tasks
 from django.conf import settings
+from django.tasks import signals
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
 from django.test import SimpleTestCase, override_settings
 from django.utils import timezone
@@ -65,6 +66,24 @@ def test_a_task_from_its_enqueue_to_its_result(server, signalled):
     assert refreshed(result).return_value == [[text, 2**70], {"rows": [1.5, None]}]
     assert (result.errors, result.worker_ids, result.started_at <= result.finished_at) == ([], ["run_tasks"], True)
     assert signalled == [("enqueued", "READY", 0), ("started", "RUNNING", 1), ("finished", "SUCCESSFUL", 1)]
+
+
+def test_a_priority_is_stored_beside_the_signed_message(server):
+    results = [describe.using(priority=priority).enqueue() for priority in (-100, 0, 5.0)]
+    assert [describe.get_result(result.id).task.priority for result in results] == [-100, 0, 5]
+    # A worker of 0.11 raises on a signed field that it does not know.
+    assert "priority" not in server.relay.task("jobs:default", cursor(results[2])).data
+    seen = []
+
+    def record(task_result, **_):
+        seen.append(task_result.task.priority)
+
+    signals.task_started.connect(record)
+    try:
+        run_tasks()
+    finally:
+        signals.task_started.disconnect(record)
+    assert seen == [5, 0, -100]
 
 
 def test_a_task_is_named_after_its_function(server, caplog):
@@ -173,7 +192,6 @@ def test_a_deferred_task_waits(server, use_tz):
             InvalidTask,
             "at most 366 days",
         ),
-        (lambda: echo.using(priority=1).enqueue(), InvalidTask, "priority"),
         (lambda: site_tasks.task(site_tasks.undecorated).enqueue(), InvalidTask, "not decorated"),
         (lambda: echo.enqueue({1}), TypeError, "Unsupported type"),
         (lambda: echo.enqueue(float("nan")), ValueError, "JSON"),

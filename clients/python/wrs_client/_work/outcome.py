@@ -11,7 +11,7 @@ from .._events import Task
 from .._http import duration, log
 from .._retry_delay import SECONDS_MAX, is_release, is_too_late, retry_delay
 from .._tracing import Span
-from .._values import due_time
+from .._values import Pause, due_time
 from . import frameworks
 from .caller_session import UnsavedChanges
 from .failure import error_text, stack_text, task_label
@@ -28,7 +28,7 @@ class Outcome(NamedTuple):
     delay: str | None = None
     dead: bool = False
     at: str | None = None
-    pause: bool = False
+    pause: Pause = False
     result: bytes | None = None
     """The result of an ack as JSON. It is encoded at once, because the application can still change the value."""
     is_result_omitted: bool = False
@@ -106,4 +106,4 @@ def _record_failure(task: Task, cancellation: Cancellation, error: BaseException
         return Outcome("nack", fault, stack_text(error))
     # The server refuses a pause of no length, as from `Retry-After: 0`.
     delay = duration(seconds)
-    return Outcome("release", delay=delay, at=at, pause=bool(error.pause) and delay != duration(0))
+    return Outcome("release", delay=delay, at=at, pause=delay != duration(0) and error.pause)

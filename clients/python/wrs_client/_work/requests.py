@@ -8,6 +8,7 @@ from .._endpoint import Endpoint
 from .._errors import RelayError
 from .._http import Encoded, Http, channel_path, duration, log, present, to_json
 from .._io_blocking import run
+from .._responses import confirmation, may_need_upgrade
 from .failure import error_text
 from .outcome import ACK_WITHOUT_RESULT, Outcome
 
@@ -119,11 +120,27 @@ class Requests:
                 log.warning("Cannot %s task %s: %s", outcome.kind, cursor, error)
 
     async def _report(self, lease: str, outcome: Outcome) -> None:
+        if outcome.pause != "group":
+            await self._send_outcome(lease, outcome)
+            return
+        try:
+            if confirmation(await self._send_outcome(lease, outcome), "pause") == "group":
+                return
+            cause = "The server has ignored the option."
+        except RelayError as error:
+            if not (may_need_upgrade(error) or error.code == "too-many-paused-groups"):
+                raise
+            # Retries would let the lease expire, which costs an attempt. Pausing the queue instead would stop the other groups.
+            await self._send_outcome(lease, outcome._replace(pause=False))
+            cause = str(error)
+        log.warning("A task of %s was released without pausing its group: %s", self._queue, cause)
+
+    async def _send_outcome(self, lease: str, outcome: Outcome) -> Any:
         flags = {"dead": outcome.dead, "pause": outcome.pause, "resultOmitted": outcome.is_result_omitted}
         fields = present({"error": outcome.error, "stack": outcome.stack, "delay": outcome.delay, "at": outcome.at})
-        fields |= {name: True for name, is_set in flags.items() if is_set}
+        fields |= {name: value for name, value in flags.items() if value}
         body = _with_encoded_field(fields, "result", outcome.result) if outcome.result else fields
-        await self._send("POST", self._path(lease, outcome.kind), body)
+        return await self._send("POST", self._path(lease, outcome.kind), body)
 
     def _path(self, lease: str, action: str) -> str:
         return channel_path(self._queue, "leases", lease, action)

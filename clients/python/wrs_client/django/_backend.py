@@ -64,6 +64,7 @@ class Backend(BaseTaskBackend):
     supports_defer = True
     supports_async_task = True
     supports_get_result = True
+    supports_priority = True
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         # Wrong options must not raise here, or `manage.py check` could not list them.
@@ -121,7 +122,11 @@ class Backend(BaseTaskBackend):
                 run_after=run_after,
                 nonce=markers.nonce,
             )
-            cursor = relay.publish(channel, invocation.sign(), name=invocation.name, delay=delay).cursor
+            # Django accepts a whole number as a float.
+            priority = int(task.priority)
+            cursor = relay.publish(
+                channel, invocation.sign(), name=invocation.name, delay=delay, priority=priority
+            ).cursor
             if cursor:
                 markers.set_task(relay, channel, cursor)
         result = new_result(task, self.alias, invocation, cursor)
@@ -147,7 +152,7 @@ class Backend(BaseTaskBackend):
             raise missing from error
         if not constant_time_compare(result_id, result_id_of(invocation, parts["cursor"])):
             raise missing
-        result = load_result(self.alias, invocation, parts["cursor"])
+        result = load_result(self.alias, invocation, parts["cursor"], stored.priority)
         set_stored_state(result, stored)
         return result
 
@@ -170,10 +175,10 @@ def get_backend(alias: str) -> Backend:
     return backend
 
 
-def load_result(alias: str, invocation: Invocation, cursor: str | None) -> Result:
-    """Imports the task, and gives it the options with which it was enqueued."""
+def load_result(alias: str, invocation: Invocation, cursor: str | None, priority: int) -> Result:
+    """Imports the task, and gives it the options with which it was enqueued. Only wrs stores the priority."""
     task = import_task(invocation.path).using(
-        backend=alias, queue_name=invocation.queue, run_after=to_datetime(invocation.run_after)
+        backend=alias, priority=priority, queue_name=invocation.queue, run_after=to_datetime(invocation.run_after)
     )
     return new_result(task, alias, invocation, cursor)
 

@@ -66,7 +66,7 @@ class Handler:
         invocation = self._verify(backend, attempt)
         require_commit(backend.relay, invocation, attempt.cursor)
         # A failed import is retried, because during a deployment only the new workers may have the function.
-        result = load_result(self._alias, invocation, attempt.cursor)
+        result = load_result(self._alias, invocation, attempt.cursor, attempt.priority)
         set_attempt(result, attempt.attempt, attempt.worker, timezone.now())
         update(result, status=TaskResultStatus.RUNNING)
         # Django logs the exception of a receiver. It must not repeat finished work, or hide the task's own exception.

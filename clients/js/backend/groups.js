@@ -1,0 +1,86 @@
+// Lists, pauses and cancels the groups of a queue.
+import { relayError } from './delivery.js';
+import { channelPath, warn } from './http.js';
+import { ignoredOption, mayNeedUpgrade } from './responses.js';
+
+/** @import { Http } from './http.js' */
+/** @import { GroupInfo, Groups } from './types.js' */
+
+/** @param {string} path @param {Record<string, string | number | undefined>} parameters */
+function withQuery(path, parameters) {
+  const given = Object.entries(parameters).filter(([, value]) => value !== undefined);
+  return given.length ? `${path}?${new URLSearchParams(given.map(([name, value]) => [name, String(value)]))}` : path;
+}
+
+/** @param {any} fields @returns {GroupInfo} */
+function parseGroup({
+  group,
+  tasks = 0,
+  ready = 0,
+  delayed = 0,
+  blocked = 0,
+  leased = 0,
+  dead = 0,
+  bytes = 0,
+  ...rest
+}) {
+  const { full: isFull = false, paused: isPaused = false, pausedUntil = null } = rest;
+  return { group, tasks, ready, delayed, blocked, leased, dead, bytes, isFull, isPaused, pausedUntil };
+}
+
+/** @param {Http} http @param {string} queue @param {{ limit?: number, group?: string }} selection @returns {Promise<Groups>} */
+export async function loadGroups(http, queue, { limit, group }) {
+  const path = withQuery(channelPath(queue, 'groups'), { limit, group });
+  let data;
+  try {
+    ({ data } = await http.request('GET', path, undefined, { needs: 'data' }));
+  } catch (error) {
+    // A namespace's queue exists only after its first task.
+    if (relayError(error).code !== 'no-channel') throw error;
+    data = { groups: group === undefined ? [] : [{ group }], complete: true };
+  }
+  return Object.defineProperty(data.groups.map(parseGroup), 'isComplete', { value: data.complete });
+}
+
+/**
+ * Pauses or resumes a group, or without one the whole queue.
+ * @param {Http} http @param {string} queue @param {'pause' | 'resume'} action @param {string | undefined} group @param {unknown} [body]
+ */
+export async function control(http, queue, action, group, body) {
+  const { data } = await http.request('POST', withQuery(channelPath(queue, action), { group }), body);
+  if (group !== undefined && data?.group !== group) {
+    throw ignoredOption(`The server has applied ${action} to all of ${queue}`, 'group');
+  }
+}
+
+/** @param {Http} http @param {string} queue @param {string} group @returns {Promise<number>} */
+export async function cancelGroup(http, queue, group) {
+  const path = channelPath(queue, 'tasks', 'all', 'cancel');
+  const inOneRequest = () =>
+    http.send('POST', withQuery(path, { group }), undefined, { needs: 'data' }).catch((error) => {
+      if (!mayNeedUpgrade(relayError(error))) throw error;
+    });
+  try {
+    const response = await http.retry(inOneRequest);
+    if (response) return response.data.count;
+    const count = await cancelByState(http, path, group);
+    warn(
+      `${queue} may still run tasks of the cancelled group ${group}: those that were running, or have changed their state meanwhile. Upgrade all nodes to wrs 0.12.`,
+    );
+    return count;
+  } catch (error) {
+    // A namespace's queue exists only after its first task.
+    if (relayError(error).code === 'no-channel') return 0;
+    throw error;
+  }
+}
+
+/** The most that a cluster with a node of 0.11 can do. @param {Http} http @param {string} path @param {string} group */
+async function cancelByState(http, path, group) {
+  let count = 0;
+  // Cancelling any other task activates a blocked one, which a worker could then lease.
+  for (const state of ['blocked', 'delayed', 'ready']) {
+    count += (await http.request('POST', withQuery(path, { state, group }), undefined, { needs: 'data' })).data.count;
+  }
+  return count;
+}

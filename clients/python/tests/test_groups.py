@@ -1,0 +1,163 @@
+"""Priorities, receipts of repeats, and the calls for one group, also during an upgrade from 0.11."""
+
+import json
+import time
+from typing import Any
+
+import httpx
+import pytest
+import respx
+from support import both_clients, unique, work
+from test_timers import Kind, after, call, channel, raising
+from wrs_client import GroupInfo, Relay, RelayError, Release
+from wrs_client._work.outcome import Outcome
+from wrs_client._work.requests import Requests
+from wrs_client.testing import Server
+
+URL = "http://wrs.invalid"
+
+
+def unordered(wrs: Server, **settings: Any) -> str:
+    queue = unique("fair")
+    wrs.relay.request("PUT", f"/channels/{queue}", {"pattern": "work-queue", "queue": {"ordered": False, **settings}})
+    return queue
+
+
+def lease(wrs: Server, queue: str) -> Any:
+    return wrs.relay.request("POST", f"/channels/{queue}/leases", {"limit": 10})["data"]
+
+
+def success(data: Any) -> httpx.Response:
+    return httpx.Response(200, json={"message": "Success: done.", "data": data})
+
+
+def problem(status: int, code: str, message: str) -> httpx.Response:
+    headers = {"Content-Type": "application/problem+json"}
+    return httpx.Response(status, json={"message": message, "code": code}, headers=headers)
+
+
+OLD_NODE = problem(400, "malformed", 'The parameter "state" is missing.')
+MIXED_CLUSTER = problem(503, "unavailable", "A node runs an older version that does not support this.")
+
+
+def test_a_higher_priority_runs_first(wrs: Server) -> None:
+    queue, seen = unordered(wrs), []
+    low = wrs.relay.publish(queue, "low", group="a", priority=-1)
+    wrs.relay.publish_many({"channel": queue, "data": "x", "group": "a", "priority": each} for each in (0, 100))
+    wrs.relay.publish([queue], "high", group="a", priority=1)
+    assert wrs.relay.task(queue, low.cursor).priority == -1
+    wrs.drain(queue, lambda task: seen.append(task.priority))
+    assert seen == [100, 1, 0, -1]
+
+
+def test_a_repeat_says_so_whatever_its_options(wrs: Server) -> None:
+    queue = unordered(wrs)
+    changes = [{}, {}, {"priority": 5, "at": after(60)}]
+    receipts = [wrs.relay.publish(queue, "once", key="k", **options) for options in changes]
+    assert ([receipt.is_repeat for receipt in receipts], len(set(receipts))) == ([False, True, True], 1)
+
+
+def test_an_ignored_priority_is_an_error() -> None:
+    with respx.mock, Relay(URL) as relay:
+        route = respx.post().mock(success([{"status": 200, "cursor": "a-1", "clients": 0}]))
+        assert relay.publish("jobs:a", "x", priority=0).cursor == "a-1"
+        for publish in (
+            lambda: relay.publish("jobs:a", "x", priority=1),
+            lambda: relay.publish(["jobs:a"], "x", priority=1),
+            lambda: relay.publish_many([{"channel": "jobs:a", "data": "x", "priority": 1}]),
+        ):
+            with pytest.raises(RelayError, match='task a-1 .* ignored "priority"') as raised:
+                publish()
+            assert (raised.value.status, raised.value.is_uncertain) == (501, True)
+        assert route.call_count == 4
+
+
+@both_clients
+def test_a_group_is_paused_listed_and_resumed(wrs: Server, kind: Kind) -> None:
+    queue = unordered(wrs, groupSize=2)
+    for group in ("a+b", "a+b", 7):
+        wrs.relay.publish(queue, "data", group=group)
+    call(kind, wrs, "pause", queue, "10m", group="a+b")
+    groups = call(kind, wrs, "groups", queue)
+    assert [(each.group, each.tasks, each.blocked, each.is_full, each.is_paused) for each in groups] == [
+        ("a+b", 2, 2, True, True),
+        ("7", 1, 0, False, False),
+    ]
+    assert groups.is_complete and groups[0].paused_until / 1000 == pytest.approx(time.time() + 600, abs=20)
+    assert [*wrs.relay.groups(queue, limit=1), *wrs.relay.groups(queue, group=7)] == groups
+    assert [task["group"] for task in lease(wrs, queue)] == ["7"]
+    call(kind, wrs, "resume", queue, group="a+b")
+    assert [task["group"] for task in lease(wrs, queue)] == ["a+b", "a+b"]
+
+
+def test_an_unused_queue_has_empty_groups(wrs: Server) -> None:
+    assert wrs.relay.groups("jobs:unused") == []
+    for queue in ("jobs:unused", unordered(wrs)):
+        assert wrs.relay.groups(queue, group="a") == [GroupInfo(group="a")]
+
+
+def test_an_ignored_group_is_an_error() -> None:
+    with respx.mock, Relay(URL) as relay:
+        respx.post().mock(success(None))
+        for method in (relay.pause, relay.resume):
+            with pytest.raises(RelayError, match='all of jobs:a, because it has ignored "group"'):
+                method("jobs:a", group="a")
+
+
+def test_the_error_names_the_full_group(wrs: Server) -> None:
+    queue = unordered(wrs, groupSize=1)
+    wrs.relay.publish(queue, "first", group="a")
+    for arguments in (
+        ("publish", queue, "x"),
+        ("publish", [queue], "x"),
+        ("publish_many", [{"channel": queue, "data": "x", "group": "a"}]),
+        ("request", "POST", f"/channels/{queue}/messages?group=a", "x"),
+    ):
+        with pytest.raises(RelayError) as raised:
+            call(Relay, wrs, *arguments, **({"group": "a"} if arguments[0] == "publish" else {}))
+        assert (raised.value.code, raised.value.group) == ("group-full", "a")
+
+
+def test_a_running_task_of_a_cancelled_group_is_not_retried(wrs: Server, caplog: pytest.LogCaptureFixture) -> None:
+    queue = unordered(wrs)
+    for delay in (None, 600):
+        wrs.relay.publish(queue, "data", group="a", delay=delay)
+    [running] = lease(wrs, queue)
+    assert wrs.relay.cancel_group(queue, "a") == 1
+    wrs.relay.request("POST", f"/channels/{queue}/leases/{running['lease']}/nack")
+    assert (wrs.relay.task(queue, running["cursor"]), caplog.messages) == (None, [])
+
+
+@pytest.mark.parametrize("refusal", [OLD_NODE, MIXED_CLUSTER])
+def test_during_an_upgrade_a_group_is_cancelled_by_state(
+    refusal: httpx.Response, caplog: pytest.LogCaptureFixture
+) -> None:
+    # An ordinary outage is no reason to do less.
+    outage = problem(503, "unavailable", "The node is stopping.")
+    with respx.mock, Relay(URL) as relay:
+        route = respx.post().mock(side_effect=[outage, refusal, *(success({"count": count}) for count in (1, 2, 4))])
+        assert relay.cancel_group("jobs:a", "a") == 7
+        states = [each.request.url.params.get("state") for each in route.calls]
+    assert (states, "Upgrade all nodes" in caplog.text) == ([None, None, "blocked", "delayed", "ready"], True)
+
+
+@both_clients
+def test_a_handler_pauses_its_group(wrs: Server, kind: Kind, caplog: pytest.LogCaptureFixture) -> None:
+    queue = unordered(wrs)
+    wrs.relay.publish(queue, "data", group="a")
+    work(kind, wrs, queue, **raising(Release(600, pause="group")))
+    [group] = wrs.relay.groups(queue)
+    assert (group.is_paused, channel(wrs, queue)["paused"], caplog.messages) == (True, False, [])
+
+
+@pytest.mark.parametrize("refusal", [OLD_NODE, MIXED_CLUSTER, problem(429, "too-many-paused-groups", "No.")])
+def test_a_task_is_released_if_its_group_cannot_be_paused(
+    refusal: httpx.Response, caplog: pytest.LogCaptureFixture
+) -> None:
+    with respx.mock, Relay(URL) as relay:
+        route = respx.post().mock(side_effect=[refusal, success(None)])
+        outcome = Outcome("release", delay="1m", pause="group")
+        Requests(relay._http, "jobs:a", "worker").settle("lease", "a-1", outcome, time.monotonic())
+        bodies = [json.loads(each.request.content) for each in route.calls]
+    assert bodies == [{"delay": "1m", "pause": "group"}, {"delay": "1m"}]
+    assert "without pausing its group" in caplog.text
