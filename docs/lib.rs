@@ -192,4 +192,7 @@ pub static SPECIFICATION: &[Page] = &[
     page!("spec/endpoints"),
     page!("spec/clients"),
     page!("spec/conversations"),
+    page!("spec/tasks"),
+    page!("spec/workers"),
+    page!("spec/webhooks"),
 ];

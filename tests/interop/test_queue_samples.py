@@ -7,7 +7,6 @@ import pathlib
 import subprocess
 import sys
 import threading
-import time
 import tomllib
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -67,9 +66,10 @@ def test_a_task_is_added_once_run_early_and_acknowledged(project: Project) -> No
     project.shell(*examples("queues.md", "sh", "Add tasks"))
     [task] = project.tasks("jobs:mail", "delayed", "blocked")
     project.shell(examples("queue-operations.md", "sh", "Manage tasks")[0].replace("q8Zt1LmC-7", task["cursor"]))
-    single, combined = examples("workers.md", "sh", "Process tasks over HTTP")
+    [single] = examples("workers.md", "sh", "Process tasks over HTTP")
+    [combined] = examples("spec/workers.md", "sh", "Acknowledge and lease in one request")
     response = json.loads(project.shell(f"{{ {single} }} >/dev/null", combined))
-    assert response | {"message": "…"} == json.loads(examples("workers.md", "json", "Process tasks over HTTP")[1])
+    assert response | {"message": "…"} == json.loads(*examples("spec/workers.md", "json", "Acknowledge and lease in one request"))
     assert project.inspect()["totals"] == {"added": 4, "succeeded": 4, "failed": 0, "dead": 0}
 
 
@@ -116,6 +116,17 @@ def test_a_debounced_task_is_replaced(project: Project) -> None:
     project.python("groups.md", "Replace a waiting task")
     [second] = project.tasks("jobs:reindex", "delayed", "ready", "blocked")
     assert second["cursor"] != first["cursor"]
+
+
+def test_a_task_has_a_priority(project: Project) -> None:
+    project.python("queues.md", "Order and priorities")
+    assert [task["priority"] for task in project.tasks("jobs:alerts", "ready")] == [10]
+
+
+def test_a_group_is_listed_and_cancelled(project: Project, capsys: pytest.CaptureFixture[str]) -> None:
+    project.relay.publish("jobs:mail", "invoice", group="customer-42")
+    project.python("groups.md", "See, pause or cancel a group")
+    assert (capsys.readouterr().out, project.relay.groups("jobs:mail")) == ("customer-42 1 False False\n", [])
 
 
 def test_a_schedule_is_checked_listed_and_tried(project: Project) -> None:
@@ -216,17 +227,16 @@ def test_a_full_tenant_does_not_affect_the_others(desk: HelpDesk) -> None:
     desk.call("add_mail", "globex", "first")
 
 
-def test_a_429_of_the_provider_pauses_all_mail(desk: HelpDesk) -> None:
-    desk.refusals.append("3")
+def test_a_429_of_the_provider_pauses_only_its_tenant(desk: HelpDesk) -> None:
+    desk.refusals.append("600")
     desk.call("add_mail", "acme", "first")
     desk.start_worker()
-    eventually(lambda: desk.mail_queue()["paused"], desk.mail_queue)
-    until = desk.mail_queue()["pausedUntil"] / 1000
-    desk.call("add_mail", "globex", "second")
+    eventually(lambda: desk.relay.groups("desk:mail", group="acme")[0].is_paused, desk.mail_queue)
+    for tenant in ("acme", "globex"):
+        desk.call("add_mail", tenant, "second")
     desk.wait_for_mails(1)
-    assert time.time() >= until
-    desk.wait_for_mails(2)
-    assert desk.mail_queue()["totals"]["failed"] == 0
+    queue = desk.mail_queue()
+    assert (desk.sent, queue["delayed"] + queue["blocked"], queue["totals"]["failed"]) == ([("globex", "second")], 2, 0)
 
 
 def test_a_deadline_is_moved_and_cancelled_with_its_transaction(stack: ExitStack, desk: HelpDesk, monkeypatch: pytest.MonkeyPatch) -> None:

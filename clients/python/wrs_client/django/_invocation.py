@@ -21,7 +21,7 @@ from .._http import to_json
 CHANNEL_PREFIX = "jobs:"
 # A channel's name has at most 200 bytes. A colon would make the id of a result ambiguous.
 QUEUE_NAME = re.compile(r"[A-Za-z0-9_.@|=+~-]{1,195}")
-# The server's limit for the name of a message.
+# The longest name of a message that a server of 0.11 accepts.
 NAME_LENGTH_MAX = 64
 # It keeps a value that the application signs for another purpose from being a valid task.
 SALT = "wrs_client.django"
