@@ -436,8 +436,9 @@ function readResult({ channel, message }, result, explanation) {
     return Object.assign(new RelayError(text, status, code, retryAfter), { group });
   }
   if (result.repeated) return { cursor, clients, isRepeat: true };
-  if (message.hasPriority && !result.priority)
+  if (message.hasPriority && !result.priority) {
     return ignoredOption(`${channel} has stored task ${cursor} as usual`, 'priority');
+  }
   return { cursor, clients };
 }
 
