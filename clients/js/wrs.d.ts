@@ -149,8 +149,8 @@ export interface PublishOptions {
    */
   group?: string;
   /**
-   * On a work queue: replaces the last task of `group`, if that was also added with `replace` and has never been leased. With `at`, the
-   * new time wins, also over a task that waits for a retry. It needs the right to manage the queue.
+   * On a work queue: replaces the last task of `group`, if that still waits and was also added with `replace`. If such a task is running, it
+   * is not retried. With `at`, the new time wins. It needs the right to manage the queue.
    */
   replace?: boolean;
   /** On a work queue: from -100 to 100, and a higher one starts first. A user's JWT may not set it. */

@@ -186,8 +186,8 @@ export interface PublishOptions {
    */
   group?: Id | null;
   /**
-   * Replaces the last task of `group`, if that was also added with `replace`, has the same `name` and `user`, and has never been leased.
-   * With `at`, it also replaces a task that waits after a release or a failure, and the new time wins. With `delay`, the earlier time does.
+   * Replaces the last task of `group`, if that still waits, was also added with `replace`, and has the same `name` and `user`. If such a task
+   * is running, it is not retried. With `at`, the new time wins. With `delay`, the earlier time does.
    */
   replace?: boolean;
   /** From -100 to 100. A higher one starts first among the due tasks of its group. The default is 0. An ordered queue refuses it together with `group`. */

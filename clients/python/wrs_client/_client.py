@@ -114,9 +114,8 @@ class Client:
 
         A task waits for `delay`, or until `at`, for up to 366 days. `at` is a `datetime` with a time zone, or text with an offset.
 
-        With `replace`, the task takes the place of the last one of its `group`, if that was also added with `replace`, has the same `name`
-        and `user`, and has never been leased.
-        With `at`, it also replaces a task that waits after a release or a failure, and the new time wins. With `delay`, the earlier time does.
+        With `replace`, the task takes the place of the last one of its `group`, if that still waits, was also added with `replace`, and has
+        the same `name` and `user`. If such a task is running, it is not retried. With `at`, the new time wins. With `delay`, the earlier does.
 
         `priority` is from -100 to 100, and a higher one starts first among the due tasks of its group. The default is 0. An ordered
         queue refuses it together with a `group`.
