@@ -203,4 +203,7 @@ pub static SPECIFICATION: &[Page] = &[
     page!("spec/storage"),
     page!("spec/monitoring"),
     page!("spec/sizing"),
+    page!("spec/tasks"),
+    page!("spec/workers"),
+    page!("spec/webhooks"),
 ];
