@@ -62,7 +62,7 @@ function share(card, hue) {
   return row;
 }
 
-function addCard(options = {}) {
+function addCard(options) {
   if (cards.length >= CLIENTS_MAX) return say(`This page supports at most ${CLIENTS_MAX} clients.`, true);
   const taken = new Set(cards.map((card) => card.letter));
   const number = Array.from({ length: CLIENTS_MAX }, (_, n) => n).find((n) => !taken.has(String.fromCharCode(65 + n)));
@@ -72,8 +72,8 @@ function addCard(options = {}) {
   const silent = () => cards.filter((other) => other !== card && other.line && !other.part('auto').checked).length;
   const card = new Card(channel, String.fromCharCode(65 + number), hue, { credentials, connected, silent, draw, changed: askSoon, remove: removeCard, hasRoom });
   card.share = share(card, hue);
-  card.part('pull').checked = options.pull ?? true;
-  card.part('auto').checked = options.auto ?? false;
+  card.part('pull').checked = options.pull;
+  card.part('auto').checked = options.auto;
   card.part('by').value = options.way ?? 'socket';
   card.chooseWay();
   if (channel.history && !channel.isOwn) card.cursor = RECENT;
@@ -130,10 +130,24 @@ function showPermissions() {
   place('delete').hidden = !session.apiToken() && (!may.includes('manage') || (session.isSignedOut() && !channel.isOwn));
 }
 
-// The options of a further client. On a work queue that this page has not created, it must not take tasks unasked.
+// The options of a further client. On a channel that this page has not created, it must not take work from the real workers unasked.
 function workerOptions() {
   const { envelope, tasks } = PATTERNS[channel.pattern] ?? {};
-  return tasks ? { pull: channel.isOwn, auto: channel.isOwn } : { auto: Boolean(envelope) && channel.may.includes('send') };
+  return { pull: channel.isOwn, auto: tasks ? channel.isOwn : Boolean(envelope) && channel.may.includes('send') };
+}
+
+// The first client is the sender. Where each request goes to one worker, a worker that does not reply makes it time out.
+function senderOptions() {
+  const { envelope, to } = PATTERNS[channel.pattern] ?? {};
+  return { pull: false, auto: Boolean(envelope) && to === 'next' };
+}
+
+// Explains why a client that has joined receives nothing yet.
+function workHint({ pattern, may }) {
+  const { to, envelope, tasks } = PATTERNS[pattern] ?? {};
+  if (to !== 'next' || !may.includes('receive')) return '';
+  if (envelope && !may.includes('send')) return ' This token cannot reply, so it takes no requests away from the workers.';
+  return ` Select “Accept work” to ${tasks ? 'lease its tasks' : `take a share of its ${envelope ? 'requests' : 'jobs'}`}.`;
 }
 
 // Shows a channel, and as many clients as make its pattern visible.
@@ -152,7 +166,7 @@ function open(next, crew) {
   showPresence(undefined);
   for (let n = 0; n < crew; n += 1) {
     const way = channel.history ? SHOWN_WAYS[n] : 'socket';
-    addCard({ way, ...n > 0 ? workerOptions() : { pull: !(kind?.to === 'next' && (crew > 1 || kind.tasks)) } });
+    addCard({ way, ...n > 0 ? workerOptions() : senderOptions() });
   }
   if (channel.token && !isJwt(channel.token) && !channel.isUnverified) keepChannel(channel);
   place('stage').scrollIntoView({ block: 'start', behavior: 'smooth' });
@@ -239,6 +253,8 @@ place('create').querySelector('.primary').onclick = (event) => { if (event.detai
 place('create').onsubmit = async (event) => {
   event.preventDefault();
   if (isCreating) return;
+  // The API takes a number as milliseconds, so the channel would expire at once.
+  if (/^[\d.]+$/.test(place('timeout').value.trim())) return say('The timeout needs a unit, such as 30s, 10m or 2h.', true);
   isCreating = true;
   const body = { pattern: place('pattern').value, clientLimit: wanted('client-limit'), timeout: wanted('timeout') };
   if (PATTERNS[body.pattern].history && place('history').checked) body.history = true;
@@ -296,7 +312,7 @@ async function joinChannel(id, token) {
       channel.isUnverified = false;
       showCredential(channel);
       if (isUnverified && !isJwt(token)) keepChannel(channel);
-      say(`Joined ${found.id}.${found.queue && may.includes('receive') ? ' Select “Accept work” to lease its tasks.' : ''}`);
+      say(`Joined ${found.id}.${workHint(channel)}`);
     };
   } catch (error) {
     if (error.status === 404) forgetChannel(id);

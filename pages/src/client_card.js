@@ -67,22 +67,28 @@ class Card {
       if (event.key === 'Enter' && !event.shiftKey && !event.isComposing) { event.preventDefault(); this.sendComposed(1); }
     };
     // What a client asks for counts at the handshake, so that a change means a new one.
-    this.part('echo').onchange = this.part('pull').onchange = () => this.reconnect();
-    this.part('by').onchange = () => { this.chooseWay(); this.reconnect(); };
+    for (const option of ['echo', 'pull', 'by']) this.part(option).onchange = () => { this.chooseWay(); this.reconnect(); };
     this.chooseKind();
     this.chooseWay();
   }
 
   get way() { return this.part('by').value; }
 
-  get listens() { return this.part('for-pull').hidden || this.part('pull').checked; }
+  get listens() { return this.kind.to !== 'next' || this.part('pull').checked; }
+
+  // The server cannot know that a POST and a subscription belong to one client, so this one would get a share of its own work.
+  get isHttpWorker() { return this.kind.to === 'next' && this.holdsConnection; }
+
+  get canCompose() { return this.element.dataset.state === 'open' && !this.isHttpWorker; }
 
   get holdsConnection() { return this.way !== 'socket' && this.listens; }
 
   // An HTTP publisher is not a client, so its own stream always gets the echo.
   chooseWay() {
     this.part('for-echo').hidden = this.way !== 'socket' || this.kind.to !== 'everyone';
-    this.part('for-pull').hidden = this.kind.to !== 'next';
+    // A worker that cannot reply would only make its share of the requests time out.
+    this.part('for-pull').hidden = this.kind.to !== 'next' || (this.kind.envelope && !this.channel.may.includes('send'));
+    this.part('worker-hint').hidden = !this.isHttpWorker;
   }
 
   reconnect() {
@@ -104,7 +110,7 @@ class Card {
     const status = this.part('status');
     if (status.textContent !== words) status.textContent = words;
     this.part('toggle').textContent = this.line ? 'Disconnect' : 'Connect';
-    this.part('send').disabled = this.part('ten').disabled = state !== 'open';
+    this.part('send').disabled = this.part('ten').disabled = !this.canCompose;
   }
 
   // Where it was on the channel before, it goes on from there.
@@ -121,6 +127,7 @@ class Card {
     let options = query.size ? `?${query}` : '';
     if (this.way === 'polls' && !this.channel.history) options = 'misses what is sent between two polls';
     if (this.way !== 'socket' && !this.listens) options = 'only publishes, by POST';
+    if (!this.listens && !this.channel.may.includes('send')) options = 'takes no work';
     const at = {
       channel: this.channel, credentials: this.settings.credentials(), cursor: this.cursor, query,
       envelope: this.kind.envelope, asksAll: this.kind.to === 'others', others: () => this.settings.connected() - 1, silent: this.settings.silent,
@@ -190,7 +197,7 @@ class Card {
   }
 
   async sendComposed(times) {
-    if (this.element.dataset.state !== 'open') return;
+    if (!this.canCompose) return;
     const kind = this.part('kind').value;
     const body = this.part('body').value;
     try {

@@ -9,18 +9,20 @@ const [REPLY_MS_MIN, REPLY_MS_MAX] = [2000, 20000];
 const REFUSAL = /^(!warning \{|\n?\{"type":"error","code":"[a-z-]+","message":)/;
 
 class SocketWay {
-  constructor({ channel, credentials, cursor, query }, hears) {
+  constructor({ channel, credentials, cursor, query, envelope }, hears) {
     // With its cursors first, so that it is the one which the node confirms.
     const protocols = [...channel.history ? ['wrs.cursor'] : [], ...protocolsOf(credentials)];
     if (cursor) query.set('since', cursor);
     const socket = new WebSocket(`${service.ws}/${pathOf(channel.id)}/connect${query.size ? `?${query}` : ''}`, protocols);
     socket.binaryType = 'arraybuffer';
+    // Another client's message can look exactly like a refusal, unless it has a cursor or an envelope.
+    const seesRefusals = channel.history || envelope || !channel.may.includes('receive');
     let open = false;
     const opened = (how) => { open = true; hears.opened(how); };
     socket.onopen = () => { if (socket.protocol !== 'wrs.cursor') opened({}); };
     socket.onmessage = ({ data }) => {
       const bytes = typeof data === 'string' ? undefined : new Uint8Array(data);
-      if (!bytes && this.sent !== undefined && data !== this.sent && REFUSAL.test(data)) return hears.refused(data.slice(data.indexOf('{')));
+      if (!bytes && seesRefusals && data !== this.sent && REFUSAL.test(data)) return hears.refused(data.slice(data.indexOf('{')));
       if (socket.protocol !== 'wrs.cursor') return hears.message(bytes ?? data);
       if (!bytes && data[0] === '!') {
         const note = JSON.parse(data.slice(data.indexOf(' ')));
@@ -45,7 +47,8 @@ const contentOf = ({ type, data }) => type === 'binary' ? Uint8Array.from(atob(d
 // A request without the `origin` that the server adds.
 const requestKey = (text) => JSON.stringify({ ...envelope(text), origin: undefined });
 
-// A WebSocket on /connect with one subscription. Unlike that of a single channel, it receives the sender of each message.
+// A WebSocket on /connect with one subscription. Unlike that of a single channel, it receives the sender of each message, and its
+// refusals differ from messages.
 class MultiplexWay {
   constructor({ channel, credentials, cursor, query }, hears) {
     const socket = new WebSocket(`${service.ws}/connect`, protocolsOf(credentials));
@@ -54,7 +57,8 @@ class MultiplexWay {
       hears.ended(how);
       this.close();
     };
-    socket.onopen = () => socket.send(JSON.stringify({ op: 'subscribe', channel: channel.id, since: cursor, echo: !query.has('echo') }));
+    const options = Object.fromEntries([...query].map(([name, value]) => [name, value === 'true']));
+    socket.onopen = () => socket.send(JSON.stringify({ op: 'subscribe', channel: channel.id, since: cursor, ...options }));
     socket.onmessage = ({ data }) => {
       const frame = JSON.parse(data);
       if (!frame.event) {
@@ -215,7 +219,7 @@ class QueueWay extends RequestWay {
       if (frame.lease) this.tell(frame);
       else if (frame.type === 'error') this.hears.failed(frame.message);
     };
-    this.socket = new SocketWay(this.at, { ...this.hears, message, refused: this.hears.failed });
+    this.socket = new SocketWay(this.at, { ...this.hears, message });
   }
 
   // `command` is `ack` or `nack`.
@@ -230,11 +234,13 @@ class QueueWay extends RequestWay {
 const WAYS = { socket: SocketWay, events: EventsWay, polls: PollsWay };
 const SHOWN_WAYS = Object.keys(WAYS);
 
-// The class of a client's connection. Users exist only on named channels, and only a subscriber can be told who has published.
+// The class of a client's connection. Only named channels have users to show, and quotas whose refusals must not be taken for messages.
 function wayOf({ pattern, name, may }, transport, listens) {
-  if (PATTERNS[pattern]?.tasks) return QueueWay;
-  if (transport !== 'socket' && !listens) return RequestWay;
-  return transport === 'socket' && pattern === 'pub-sub' && name && may.includes('receive') ? MultiplexWay : WAYS[transport];
+  const { tasks, envelope } = PATTERNS[pattern] ?? {};
+  // A WebSocket that accepts no work can only publish.
+  if (!listens && (transport !== 'socket' || !may.includes('send'))) return RequestWay;
+  if (tasks) return QueueWay;
+  return transport === 'socket' && name && !envelope && may.includes('receive') ? MultiplexWay : WAYS[transport];
 }
 
 // How a client goes on from where it was.

@@ -146,12 +146,13 @@ describe('test client', { skip: withoutChromium }, () => {
     await send(page, 'A', 'who works?');
     await eventually(async () => (await words(page, 'A').allTextContents()).map((text) => JSON.parse(text).body), ['from B: who works?']);
     await card(page, 'A').locator('.pull').check();
-    await card(page, 'A').locator('.auto').check();
+    await card(page, 'B').locator('.pull').uncheck();
     await eventually(() => page.locator('.card[data-state=open]').count(), 2);
-    // Who posts a question is no client: the stream beside it is one worker of two.
+    await eventually(() => page.textContent('#channel-clients'), '1');
+    // A replies without further setup, and B gets none of its own requests.
     for (const question of ['one', 'two']) await send(page, 'B', question);
     const replies = async () => (await words(page, 'B').allTextContents()).map((text) => JSON.parse(text)).filter(({ type }) => type === 'reply');
-    await eventually(async () => (await replies()).map(({ body }) => body.slice(0, 7)).sort(), ['from A:', 'from B:']);
+    await eventually(async () => (await replies()).map(({ body }) => body.slice(0, 7)).sort(), ['from A:', 'from A:']);
 
     await create(page, 'push-pull', 3);
     await card(page, 'B').locator('.remove').click();
@@ -159,6 +160,13 @@ describe('test client', { skip: withoutChromium }, () => {
     await eventually(() => page.textContent('#channel-clients'), '2');
     await send(page, 'A', 'for whoever asks');
     await eventually(() => words(page, 'C').allTextContents(), ['for whoever asks']);
+    // A worker over HTTP would get its own jobs.
+    assert.ok(await card(page, 'C').getByText('To send from here, clear “Accept work”.').isVisible());
+    assert.ok(await card(page, 'C').locator('.ten').isDisabled());
+    await card(page, 'C').locator('.body').press('Enter');
+    await send(page, 'A', 'next');
+    await eventually(() => words(page, 'C').allTextContents(), ['for whoever asks', 'next']);
+    assert.equal(await words(page, 'C', 'out').count(), 0);
     await leave();
   });
 
@@ -233,7 +241,10 @@ describe('test client', { skip: withoutChromium }, () => {
 
   test('what the node finds wrong with a new channel is shown', async () => {
     const { page, leave } = await visit(browser, node.origin, '/client', { allowed: /status of 400/ });
-    await page.fill('#timeout', '9007199254740994');
+    await page.fill('#timeout', '5');
+    await page.getByRole('button', { name: 'Create channel' }).click();
+    await page.locator('#notice.bad', { hasText: 'The timeout needs a unit' }).waitFor();
+    await page.fill('#timeout', '9007199254740994d');
     await page.getByRole('button', { name: 'Create channel' }).click();
     await eventually(async () => /^400: .*timeout/.test(await page.textContent('#notice')), true);
     await leave();

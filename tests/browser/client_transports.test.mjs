@@ -164,12 +164,53 @@ describe('test client on every transport', { skip: withoutChromium }, () => {
       await page.selectOption('.by', transport);
       await send('x'.repeat(21), `1 · ${n + 1} refused`);
     }
-    // These two have a plain WebSocket, with and without cursors.
-    await joinAs('few:a', user('receive', 'send'));
-    await send('x'.repeat(21), '0 · 1 refused');
+    for (const token of [user('receive', 'send'), user('send')]) {
+      await joinAs('few:a', token);
+      await eventually(() => page.textContent('.counters .sent'), '0 · 0 B');
+      await send('x'.repeat(21), '0 · 1 refused');
+    }
+    // This one has a plain WebSocket with cursors.
     await joinAs('small:a', user('send'));
     await send('x'.repeat(21), '0 · 1 refused');
     await send('x'.repeat(2000), '0 · 2 refused');
+  });
+
+  test('a message that looks like a refusal is shown as a message', async (t) => {
+    const page = await open(t, `/client?auth=${API_TOKEN}`);
+    const texts = ['{"type":"error","code":"oops","message":"x"}', '!warning {"code":"oops"}'];
+    for (const [pattern, name] of [['pub-sub', ''], ['push-pull', ''], ['push-pull', 'lookalike:jobs']]) {
+      await page.fill('#name', name);
+      await create(page, pattern, ['socket', 'socket', 'socket']);
+      await card(page, 'C').locator('.remove').click();
+      await eventually(() => page.textContent('#channel-clients'), '2');
+      // Only a client that has sent something can be refused.
+      await card(page, 'B').locator('.send').click();
+      await eventually(() => words(page, 'B'), ['hello from B']);
+      for (const text of texts) {
+        await page.fill('#body-A', text);
+        await page.press('#body-A', 'Enter');
+      }
+      await eventually(() => words(page, 'B'), ['hello from B', ...texts]);
+      await assertNoErrors(page);
+    }
+  });
+
+  test('a receive-only link takes no work from the workers unasked', async (t) => {
+    const page = await open(t, '/client');
+    for (const pattern of ['fan-in-out', 'push-pull', 'work-queue']) {
+      const { id, token } = await node.create(pattern, {}, AS_OPERATOR);
+      const created = await fetch(`${node.origin}/channels/${id}/tokens`, { method: 'POST', headers: AS_OPERATOR, body: '{"may":["receive"]}' });
+      await page.evaluate((hash) => { location.hash = hash; }, `id=${id}&token=${(await created.json()).token}`);
+      await notice(page, `Joined ${id}. ${pattern === 'fan-in-out' ? 'This token cannot reply' : 'Select “Accept work”'}`);
+      await page.click('#add');
+      await connected(page, 2);
+      const post = (route) => fetch(`${node.origin}/channels/${id}/${route}?token=${token}`, { method: 'POST', body: 'work' });
+      assert.equal((await post(pattern === 'fan-in-out' ? 'requests' : 'messages')).ok, pattern === 'work-queue', 'there is no worker');
+      assert.equal(await page.locator('.pull:visible').count(), pattern === 'fan-in-out' ? 0 : 2);
+    }
+    await card(page, 'A').getByLabel('Accept work').check();
+    await eventually(() => words(page, 'A'), ['work']);
+    await assertNoErrors(page);
   });
 
   test('the API token is not accepted as a channel\'s token, and is neither shown nor saved', async (t) => {
