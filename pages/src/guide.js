@@ -9,6 +9,20 @@ if (configured.http) {
   }
 }
 
+// The other examples start a server on the reader's machine. If this server runs there too, they use its port instead of the default.
+const DEFAULT_PORT = '8080';
+const isLocal = location.protocol === 'http:' && ['127.0.0.1', 'localhost', '[::1]'].includes(location.hostname) && service.http === location.origin;
+const port = (isLocal && location.port) || DEFAULT_PORT;
+if (port !== DEFAULT_PORT) {
+  for (const code of prose.querySelectorAll('.page:not(#changelog) code')) {
+    // The text also states the default as a fact, and the examples with `localhost` address the fixed port of compose.yml.
+    const before = code.closest('pre') ? '(?<!localhost:)' : '(?<=://127\\.0\\.0\\.1:|Port: )';
+    code.textContent = code.textContent.replace(new RegExp(`${before}\\b${DEFAULT_PORT}\\b`, 'g'), port);
+    if (code.textContent.includes(`:${port}`)) code.closest('.page').classList.add('uses-port');
+  }
+  document.getElementById('port-note').textContent = `The samples use this server's port. If you start another server for them, set “port = ${port}” at the top of its wrs.toml, or pass “--port ${port}”.`;
+}
+
 for (const code of prose.querySelectorAll('pre code')) highlight(code);
 
 // If the access rules protect every page, the screenshots need the API token from this page's address.
@@ -94,6 +108,7 @@ function showPage() {
   const current = target?.closest('.page') ?? pages.find((page) => id.startsWith(`${page.id}/`)) ?? pages.find((page) => !page.hidden);
   const textContent = `The manual has no section “${id}”. It may have been renamed, so try the search.`;
   Object.assign(document.getElementById('missing'), { textContent, hidden: !id || Boolean(target) });
+  document.getElementById('port-note').hidden = !current.classList.contains('uses-port');
   for (const page of pages) {
     page.hidden = page !== current;
     links.get(page.id)?.parentElement.classList.toggle('current', page === current);

@@ -260,6 +260,7 @@ function enableSearch(entries) {
       item.append(content);
       return item;
     }));
+    results.scrollTop = 0;
   });
   input.addEventListener('keydown', (event) => {
     if (event.key === 'Enter' && !results.hidden) results.querySelector('a')?.click();

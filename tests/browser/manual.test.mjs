@@ -72,6 +72,11 @@ describe('the manual', { skip: withoutChromium }, () => {
         holder.querySelector('button').getBoundingClientRect().bottom > holder.querySelector('code').getBoundingClientRect().top)).length;
     });
     assert.equal(covered, 0);
+    await page.fill('#search', 'queue');
+    await page.locator('#results a').last().scrollIntoViewIfNeeded();
+    assert.ok(!await isInSight(page, '#results a'));
+    await page.fill('#search', 'token');
+    assert.equal(await page.$eval('#results', ({ scrollTop }) => scrollTop), 0, 'a new search shows its best results');
     await page.setViewportSize({ width: 390, height: 740 });
     await page.fill('#search', 'webhook');
     await page.press('#search', 'Enter');
@@ -162,13 +167,17 @@ describe('the manual', { skip: withoutChromium }, () => {
     await leave();
   });
 
-  test('highlights code without changing it', async () => {
+  test('highlights code, and changes only its port', async () => {
     const plain = await visit(browser, node.origin, '/readme', { javaScriptEnabled: false });
     const source = await plain.page.locator('pre code').allTextContents();
     assert.ok(await plain.page.isVisible('#webhooks'), 'without scripts, every page is shown');
     await plain.leave();
     const { page, leave } = await visit(browser, node.origin, '/readme');
-    assert.deepEqual(await page.locator('pre code').allTextContents(), source);
+    const samples = await page.locator('pre code').allTextContents();
+    const withDefaultPort = (texts) => texts.map((text) => text.replaceAll(node.port, '8080'));
+    assert.deepEqual(withDefaultPort(samples), withDefaultPort(source));
+    assert.deepEqual(await page.locator('.page:not(#changelog) pre', { hasText: '127.0.0.1:8080' }).allTextContents(), []);
+    assert.ok(await page.getByText(`pass “--port ${node.port}”`).isVisible());
     assert.ok(await page.locator('#concepts > pre.diagram').count() > 0, 'a diagram has no button to copy it');
     const languages = (selector) => page.$$eval(selector, (all) => [...new Set(all.map(({ dataset }) => dataset.language))].filter(Boolean).sort());
     assert.deepEqual(await languages('pre code:has(span)'), (await languages('pre code')).filter((language) => language !== 'text'));
