@@ -7,6 +7,36 @@ style.rel = 'stylesheet';
 style.href = `docs/swagger-ui.css${query}`;
 document.head.prepend(style);
 
+// Swagger UI shows a response only when it has ended, which a subscription never does.
+const STREAM_SECONDS = 5;
+const STREAM_TYPES = ['text/event-stream', 'application/x-ndjson'];
+
+// Like `fetch`, but it closes a stream after `STREAM_SECONDS`, and returns what has arrived until then.
+async function fetchFinite(url, request) {
+  const response = await fetch(url, request);
+  if (request.method !== 'GET' || !STREAM_TYPES.some((type) => response.headers.get('Content-Type')?.startsWith(type))) return response;
+  const reader = response.body.getReader();
+  const timer = setTimeout(() => reader.cancel(), STREAM_SECONDS * 1000);
+  const chunks = [];
+  for (let chunk; !(chunk = await reader.read()).done;) chunks.push(chunk.value);
+  clearTimeout(timer);
+  return new Response(new Blob(chunks), response);
+}
+
+// Adapts the document to Swagger UI, which would list the parameters of a path, such as the required `id`, after all optional ones.
+function adapt(document) {
+  for (const item of Object.values(document.paths)) {
+    for (const [method, operation] of Object.entries(item).filter(([, value]) => value.responses)) {
+      operation.parameters = [...item.parameters ?? [], ...operation.parameters ?? []];
+      if (method === 'get' && STREAM_TYPES.some((type) => operation.responses[200]?.content?.[type])) {
+        operation.description = `${operation.description ?? ''}\n\nOn this page, *Execute* listens for ${STREAM_SECONDS} seconds, and then shows what has arrived.`;
+      }
+    }
+    delete item.parameters;
+  }
+  return document;
+}
+
 const script = document.createElement('script');
 script.src = `docs/swagger-ui-bundle.js${query}`;
 script.onerror = () => { document.querySelector('.wait').textContent = 'Could not load Swagger UI from this node.'; };
@@ -22,6 +52,8 @@ script.onload = () => {
     displayRequestDuration: true,
     tryItOutEnabled: true,
     presets: [window.SwaggerUIBundle.presets.apis],
+    plugins: [() => ({ statePlugins: { spec: { wrapActions: { updateJsonSpec: (update) => (json) => update(adapt(json)) } } } })],
+    requestInterceptor: (request) => Object.assign(request, { userFetch: fetchFinite }),
     onComplete: () => { if (token) ui.preauthorizeApiKey('apiToken', token); },
   });
 };

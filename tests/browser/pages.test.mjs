@@ -158,7 +158,7 @@ describe('pages', { skip: withoutChromium }, () => {
     }
   });
 
-  test('the OpenAPI page shows every operation, and executes one', async () => {
+  test('the OpenAPI page shows every operation, and executes a request and a stream', async () => {
     const { page, asked, leave } = await visit(browser, node.origin, '/docs');
     await page.waitForSelector('.opblock');
     const document = await (await fetch(`${node.origin}/openapi.json`)).json();
@@ -170,6 +170,29 @@ describe('pages', { skip: withoutChromium }, () => {
     const status = page.locator('#operations-channels-createChannel .live-responses-table .response .response-col_status');
     await eventually(async () => (await status.first().textContent()).trim(), '201');
     assert.ok(asked.some((url) => url.endsWith('/docs/swagger-ui-bundle.js')));
+
+    const publish = page.locator('.opblock[id$=-sendMessage]');
+    await publish.locator('.opblock-summary-control').click();
+    assert.equal(await publish.locator('tr[data-param-name]').first().getAttribute('data-param-name'), 'id');
+
+    const { id, token } = await node.create('pub-sub', { history: true });
+    await fetch(`${node.origin}/channels/${id}/messages?token=${token}`, { method: 'POST', body: 'stored' });
+    await page.evaluate(() => {
+      const { setTimeout } = window;
+      window.setTimeout = (run, ms) => setTimeout(run, ms === 5000 ? 500 : ms);
+    });
+    await page.route('**/events?*', (route) => route.continue({ url: `${route.request().url()}&token=${token}` }));
+    const stream = page.locator('.opblock[id$=-listenToEvents]');
+    await stream.locator('.opblock-summary-control').click();
+    for (const [name, value] of [['id', id], ['since', 'all']]) await stream.locator(`tr[data-param-name=${name}] input`).fill(value);
+    await stream.locator('.execute').click();
+    await stream.locator('.live-responses-table').getByText('data: stored').waitFor();
+
+    // The dark scheme inverts the light colors.
+    const colors = () => page.$$eval('#swagger-ui a', (links) => links.map((link) => getComputedStyle(link).color));
+    const light = await colors();
+    await page.emulateMedia({ colorScheme: 'dark' });
+    assert.deepEqual(await colors(), light);
     await leave();
   });
 
