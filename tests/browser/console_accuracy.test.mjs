@@ -164,10 +164,31 @@ describe('the accuracy of the console', { skip: withoutChromium }, () => {
     await dialog.getByText('The user is already banned forever.').waitFor();
   });
 
-  test('a list returns to the previous page when its last one becomes empty', async (t) => {
+  test('a user with a space at the end is not taken for the user without it', async (t) => {
+    await Promise.all([subscribe(t, 'room:spaces', 'pat '), subscribe(t, 'room:other', 'pat')]);
+    const { page, dialog, confirm, cells } = await openConsole(t, 'channel?id=room:spaces');
+    await page.getByRole('table', { name: 'Presence' }).getByRole('link').click();
+    await soon(() => cells('Connections', 'User'), ['"pat "']);
+    await page.getByLabel('Order').selectOption('unsent');
+    await soon(() => page.evaluate(() => /user=pat%20&.*sort=unsent/.test(location.hash)), true);
+    await page.getByRole('button', { name: /^Ban/ }).click();
+    await dialog.getByText('"pat "').waitFor();
+    await confirm('Ban');
+    await dialog.waitFor({ state: 'detached' });
+    assert.deepEqual((await manage(node, 'GET', '/revocations')).map(({ user }) => user).filter((user) => user.startsWith('pat')), ['pat ']);
+  });
+
+  test('a search finds bans on every page, and a list returns to the previous page when its last one becomes empty', async (t) => {
     await Promise.all(Array.from({ length: 50 }, (_, number) => manage(node, 'POST', '/revocations', `{"user":"user-${number}","ban":"1h"}`)));
     await manage(node, 'POST', '/revocations', '{"user":"zoe","ban":"1h"}');
     const { page, press, cells } = await openConsole(t, 'bans');
+    // The search then needs several pages.
+    await page.route('**/revocations?limit=1000*', (route) => route.continue({ url: route.request().url().replace('1000', '20') }));
+    for (const [text, users] of [['ZO', ['zoe']], ['r-4', ['user-4', ...Array.from({ length: 10 }, (_, n) => `user-4${n}`)]]]) {
+      await page.getByLabel('Search').fill(text);
+      await soon(() => cells('Bans', 'User'), users);
+    }
+    await page.getByLabel('Search').fill('');
     await press('Next');
     await page.getByText('Page 2').waitFor();
     for (const user of await cells('Bans', 'User')) await manage(node, 'DELETE', `/revocations?user=${user}`);

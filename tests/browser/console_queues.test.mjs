@@ -342,11 +342,11 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     await showsOnlyText();
   });
 
-  test('an operator pages through stored schedules, finds one by its name and deletes it', async (t) => {
+  test('an operator pages through stored schedules, finds one by a part of its name and deletes it', async (t) => {
     const names = Array.from({ length: 30 }, (_, index) => `digest-${index}`);
     await Promise.all(names.map((name) => relay.schedule(name, { queue: 'jobs:reports', cron: '0 3 29 2 *' })));
     t.after(() => Promise.all(names.map((name) => relay.unschedule(name))));
-    const { page, cells, change, pretend, showsOnlyText } = await openConsole(t, 'queues', /status of 404/);
+    const { page, cells, change, pretend, showsOnlyText } = await openConsole(t, 'queues');
     const card = page.getByRole('region', { name: 'Schedules' });
     await soon(async () => (await cells('Schedules', 'Source'))[0], 'file');
     assert.equal(await card.getByRole('button', { name: 'Delete schedule leap' }).count(), 0);
@@ -360,14 +360,16 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     assert.deepEqual(seen.slice(1).sort(), names.toSorted());
     await showsOnlyText();
 
-    await pretend('/schedules/digest-7', () => ({ disabled: true, next: null }));
-    await page.getByLabel('Only this schedule').fill('digest-7');
+    await pretend('/schedules', () => ({ disabled: true, next: null }));
+    await page.getByLabel('Find a schedule').fill('gest-7');
     await soon(() => Promise.all(['Schedule', 'Source', 'Next run'].map((title) => cells('Schedules', title))), [['digest-7'], ['API'], ['disableduntil it is set again']]);
     await showsOnlyText();
     await page.unrouteAll({ behavior: 'wait' });
     await change('Delete');
-    await page.getByText('No schedule has this name.').waitFor();
+    await page.getByText('No schedule matches this search.').waitFor();
     assert.equal(await relay.unschedule('digest-7'), false);
+    await relay.schedule('digest-7', { queue: 'jobs:reports', cron: '0 3 29 2 *' });
+    await soon(() => cells('Schedules', 'Schedule'), ['digest-7']);
   });
 
   test('the settings and hints of a queue depend on whether it is ordered', async (t) => {

@@ -3,10 +3,12 @@
 import { ApiError, request } from './api.js';
 import { confirmChange } from './dialog.js';
 import { html } from './dom.js';
-import { date, exact } from './format.js';
-import { liveList } from './list.js';
+import { date, exact, unquoted } from './format.js';
+import { filters, liveList, searchInput } from './list.js';
+import { nameSearch } from './name_search.js';
+import { POLL_MS } from './poll.js';
 import { Table } from './table.js';
-import { badge, code, field, heading, rowButton, select, userLink } from './widgets.js';
+import { badge, field, heading, rowButton, select, userLink, userName } from './widgets.js';
 
 /** @typedef {{ user: string, notBefore: number }} Revocation */
 
@@ -29,7 +31,7 @@ export function askToBan(user, onDone) {
   const length = select(DURATIONS);
   confirmChange({
     title: 'Ban this user?',
-    content: [html('p', {}, 'All connections of ', code(user), ' are closed, and the user\'s signed tokens are refused.'), field('Duration', length)],
+    content: [html('p', {}, 'All connections of ', userName(user), ' are closed, and the user\'s signed tokens are refused.'), field('Duration', length)],
     action: 'Ban',
     async run() {
       /** @type {{ data: Revocation }} */
@@ -49,7 +51,7 @@ export function askToBan(user, onDone) {
 function askToLift(user, onDone) {
   confirmChange({
     title: 'Lift this ban?',
-    content: [html('p', {}, 'All unexpired tokens of ', code(user), ' are accepted again, including those that were revoked.')],
+    content: [html('p', {}, 'All unexpired tokens of ', userName(user), ' are accepted again, including those that were revoked.')],
     action: 'Lift',
     async run() {
       await request('revocations', { method: 'DELETE', query: { user } });
@@ -64,7 +66,7 @@ function askToRecheck(user) {
   const channel = html('input', { autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false', placeholder: 'All channels' });
   confirmChange({
     title: 'Recheck this user\'s rights?',
-    content: [html('p', {}, 'Your backend is asked again about ', code(user), '. Subscriptions that it no longer allows are ended.'), field('Channel', channel)],
+    content: [html('p', {}, 'Your backend is asked again about ', userName(user), '. Subscriptions that it no longer allows are ended.'), field('Channel', channel)],
     action: 'Recheck',
     async run() {
       /** @type {{ data: { checked: number, ended: number } }} */
@@ -81,30 +83,35 @@ function effect(revocation) {
 }
 
 /** @type {import('./route.js').View} */
-export function showBans(root, _params, signal) {
+export function showBans(root, params, signal) {
   /** @type {Table<Revocation>} */
   const table = new Table('Bans', ({ user }) => user, [
     { title: 'User', cell: ({ user }) => userLink(user) },
     { title: 'Status', kind: 'wide', cell: effect },
     { title: 'Actions', kind: 'actions', cell: ({ user }) => rowButton('Lift', `the ban of ${user}`, () => askToLift(user, list.refresh)) },
   ]);
+  const text = () => params.get('search') ?? '';
+  const search = nameSearch('revocations', (/** @type {Revocation} */ { user }) => user);
+  const form = filters(params, signal, () => list.restart(), { Search: searchInput('search', "Part of a user's name") });
   const list = liveList(table, signal, {
-    load: (page, signal) => request('revocations', { query: page, signal }),
-    after: ({ user }) => user,
-    empty: () => 'Nobody is banned.',
+    interval: () => POLL_MS * (text() ? search.pages() : 1),
+    load: (page, signal) => text() ? search.find(text(), page.limit, signal) : request('revocations', { query: page, signal }),
+    after: ({ user }) => text() ? undefined : user,
+    empty: () => text() ? 'No ban or revocation matches this search.' : 'Nobody is banned.',
   });
   const user = html('input', { required: true, pattern: '.*\\S.*', autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
   /** @param {Event} event */
   const submit = (event) => {
     event.preventDefault();
-    askToBan(user.value.trim(), () => {
+    askToBan(unquoted(user.value), () => {
       user.value = '';
       list.refresh();
     });
   };
-  const recheck = html('button', { type: 'button', click: () => user.reportValidity() && askToRecheck(user.value.trim()) }, 'Recheck…');
+  const recheck = html('button', { type: 'button', click: () => user.reportValidity() && askToRecheck(unquoted(user.value)) }, 'Recheck…');
   root.append(
     heading('Bans', 'Users whose signed tokens are refused. Bans do not apply to channel tokens or Pusher clients.'),
     html('form', { class: 'inline', submit }, field('User', user), html('button', {}, 'Ban…'), recheck),
+    form,
     html('div', { class: 'panel card' }, list.element));
 }

@@ -8,7 +8,7 @@ import { NONE, bytes, duration, exact } from './format.js';
 import { addressInput, filters, liveList, searchInput } from './list.js';
 import { address } from './route.js';
 import { Table } from './table.js';
-import { badge, channelLink, code, heading, rowButton, select, userLink } from './widgets.js';
+import { badge, channelLink, code, heading, rowButton, select, userLink, userName } from './widgets.js';
 
 /**
  * @typedef {object} Connection
@@ -72,7 +72,7 @@ function askToDisconnect({ client, user, address }, onDone) {
   confirmChange({
     title: 'Disconnect this client?',
     content: [
-      html('p', {}, 'The connection ', ...user === null ? [] : ['of ', code(user), ' '], 'from ', code(address), ' is closed. Its token stays valid.'),
+      html('p', {}, 'The connection ', ...user === null ? [] : ['of ', userName(user), ' '], 'from ', code(address), ' is closed. Its token stays valid.'),
       html('label', { class: 'check' }, stayAway, 'Ask the client not to reconnect'),
     ],
     action: 'Disconnect',

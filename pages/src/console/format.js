@@ -33,6 +33,14 @@ export const timestamp = (millis) => TIMESTAMP.format(millis);
  */
 export const truncated = (text, length) => text.length > length ? `${text.slice(0, length)}…` : text;
 
+const QUOTED = /^".*"$/s;
+
+/** @param {string} name Gets quotes if it has spaces around it, because "pat " is another user than "pat". */
+export const quoted = (name) => name !== name.trim() || QUOTED.test(name) ? `"${name}"` : name;
+
+/** @param {string} text The reverse of `quoted`. Pasted names often have spaces around them, which count only within quotes. */
+export const unquoted = (text) => QUOTED.test(text.trim()) ? text.trim().slice(1, -1) : text.trim();
+
 /**
  * @param {number} count
  * @param {string} noun

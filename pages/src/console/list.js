@@ -2,6 +2,7 @@
 
 import { describe } from './api.js';
 import { html } from './dom.js';
+import { quoted, unquoted } from './format.js';
 import { POLL_MS, poll } from './poll.js';
 import { saveParams } from './route.js';
 import { field, incomplete, notice } from './widgets.js';
@@ -17,7 +18,7 @@ const TYPING_MS = 250;
  * @property {() => import('./dom.js').Child} empty
  * @property {(rows: T[]) => T[]} [arrange] Orders a page for display.
  * @property {number} [size] Rows per page.
- * @property {number} [interval]
+ * @property {number | (() => number)} [interval]
  */
 
 /**
@@ -94,7 +95,7 @@ export function filters(params, signal, onChange, controls) {
     timer = 0;
     // The server would refuse a value that is still incomplete.
     if (signal.aborted || !check()) return;
-    for (const { name, value } of inputs) params.set(name, value.trim());
+    for (const { name, value } of inputs) params.set(name, unquoted(value));
     saveParams(params);
     onChange();
   };
@@ -105,8 +106,9 @@ export function filters(params, signal, onChange, controls) {
   // Leaving a field applies it at once, so that no button acts on the previous filter.
   const focusout = () => timer && apply();
   for (const control of inputs) {
-    control.value = params.get(control.name)?.trim() ?? '';
-    if (params.has(control.name)) params.set(control.name, control.value);
+    control.value = quoted(params.get(control.name) ?? '');
+    // A select drops a value that it does not offer.
+    if (params.has(control.name)) params.set(control.name, unquoted(control.value));
   }
   check();
   const fields = Object.entries(controls).map(([label, control]) => field(label, control));

@@ -4,7 +4,7 @@ import { describe, isPermanent } from './api.js';
 import { html, update } from './dom.js';
 import { bytes, clock, counted, truncated } from './format.js';
 import { readSocket, readStream } from './subscription.js';
-import { badge, card, channelLink, code, notice } from './widgets.js';
+import { badge, card, channelLink, code, notice, userName } from './widgets.js';
 
 /** Older messages are removed from the page. */
 const MESSAGES_MAX = 200;
@@ -50,7 +50,7 @@ function render(line) {
   const text = html('pre', {}, truncated(data, CHARACTERS_MAX));
   const expand = html('button', { type: 'button', class: 'small', click() { update(text, data); expand.remove(); } }, 'Show all');
   const details = html('div', {}, html('time', {}, clock(time ?? Date.now())), match && channelLink(channel), source && code(source.channel),
-    user && code(user), name && badge(name), type === 'binary' && badge('binary, as Base64'), data.length > CHARACTERS_MAX && expand,
+    user && userName(user), name && badge(name), type === 'binary' && badge('binary, as Base64'), data.length > CHARACTERS_MAX && expand,
     html('span', { class: 'size' }, cursor && `${cursor} · `, bytes(size)));
   return html('li', {}, details, text);
 }

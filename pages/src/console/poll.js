@@ -10,7 +10,7 @@ export const POLL_MS = 2000;
  * @param {AbortSignal} signal Stops polling.
  * @param {(signal: AbortSignal) => Promise<void>} load
  * @param {(error: unknown) => boolean | void} report Receives the error of each run, or null. Returns true to repeat a refused request.
- * @param {number} interval With `Infinity`, a run that has ended is repeated only on request.
+ * @param {number | (() => number)} interval A function is called after each run. With `Infinity`, a run that has ended is repeated only on request.
  */
 export function poll(signal, load, report, interval = POLL_MS) {
   let run = new AbortController();
@@ -27,10 +27,11 @@ export function poll(signal, load, report, interval = POLL_MS) {
     const own = run = new AbortController();
     const error = await load(own.signal).then(() => null, (error) => error);
     if (own.signal.aborted) return;
-    isDone = interval === Infinity;
+    const wait = typeof interval === 'function' ? interval() : interval;
+    isDone = wait === Infinity;
     // Each repetition of a refused request would appear among the refusals.
-    if (!isDone && !isPermanent(error)) timer = setTimeout(start, interval);
-    if (report(error) === true) timer = setTimeout(start, interval);
+    if (!isDone && !isPermanent(error)) timer = setTimeout(start, wait);
+    if (report(error) === true) timer = setTimeout(start, wait);
   };
   signal.addEventListener('abort', stop);
   document.addEventListener('visibilitychange', () => isDone || start(), { signal });

@@ -11,7 +11,7 @@ import { plural, stateButtons, taskButtons } from './task_actions.js';
 import { findTasks } from './task_requests.js';
 import { taskSearch } from './task_search.js';
 import { failure, fromNow, retention, runningTime, stateBadge, taskResult } from './task_state.js';
-import { badge, card, code, field, moment, withId } from './widgets.js';
+import { badge, card, code, field, moment, userName, withId } from './widgets.js';
 
 /** @import { Task } from './task_requests.js' */
 /** @typedef {keyof typeof STATES} State */
@@ -38,7 +38,7 @@ const UNORDERED_HINTS = {
 /** @param {Task} task */
 function content(task) {
   const { type, data, user, name } = task;
-  const notes = [name && code(name), user && html('span', {}, 'from ', code(user)), type === 'binary' && 'binary, as Base64'];
+  const notes = [name && code(name), user && html('span', {}, 'from ', userName(user)), type === 'binary' && 'binary, as Base64'];
   return html('div', {}, code(truncated(data, CHARACTERS_MAX)), ...notes.map((note) => note && html('small', {}, note)), ...failure(task));
 }
 

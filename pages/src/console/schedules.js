@@ -1,10 +1,11 @@
 // The schedules, from the configuration and from the API, with their next runs and their last tasks.
 
-import { hasStatus, path, request } from './api.js';
+import { path, request } from './api.js';
 import { confirmChange } from './dialog.js';
 import { html } from './dom.js';
 import { NONE } from './format.js';
 import { filters, liveList, searchInput } from './list.js';
+import { nameSearch } from './name_search.js';
 import { Table } from './table.js';
 import { badge, card, channelLink, code, moment, rowButton, withId } from './widgets.js';
 
@@ -64,7 +65,7 @@ async function findPage(after, signal) {
 }
 
 /**
- * @param {URLSearchParams} params The view's parameters, of which `schedule` selects one by its name.
+ * @param {URLSearchParams} params The view's parameters, of which `schedule` is a part of a name to search for.
  * @param {AbortSignal} signal
  */
 export function scheduleCard(params, signal) {
@@ -81,38 +82,20 @@ export function scheduleCard(params, signal) {
   ]);
   /** @type {string | undefined} */
   let next;
-  /** A name that was not found. Asking for it at each refresh would fill the list of refusals. */
-  let missing = '';
-  const search = () => params.get('schedule') ?? '';
-
-  /**
-   * Stored schedules are listed in no order, so paging cannot find one among thousands.
-   * @param {string} name
-   * @param {AbortSignal} signal
-   * @returns {Promise<Schedule[]>}
-   */
-  async function findByName(name, signal) {
-    try {
-      return name === missing ? [] : [(await request(path('schedules', name), { signal })).data];
-    } catch (error) {
-      if (!hasStatus(error, 400, 404)) throw error;
-      missing = name;
-      return [];
-    }
-  }
-
-  const form = filters(params, signal, () => { missing = ''; list.restart(); }, { 'Only this schedule': searchInput('schedule', 'Exact name') });
+  const text = () => params.get('schedule') ?? '';
+  const search = nameSearch('schedules', (/** @type {Schedule} */ { name }) => name);
+  const form = filters(params, signal, () => list.restart(), { 'Find a schedule': searchInput('schedule', 'Part of a name') });
   const list = liveList(table, signal, {
     size: PAGE_SIZE,
-    interval: REFRESH_MS,
-    after: () => next,
-    async load({ after }, signal) {
-      if (search()) return { data: await findByName(search(), signal) };
+    interval: () => REFRESH_MS * (text() ? search.pages() : 1),
+    after: () => text() ? undefined : next,
+    async load({ limit, after }, signal) {
+      if (text()) return search.find(text(), limit, signal);
       const page = await findPage(after, signal);
       next = page.next ?? undefined;
       return { data: page.data, isCut: next !== undefined };
     },
-    empty: () => search() ? 'No schedule has this name.' : html('span', {}, 'There are no schedules. ', html('a', { href: 'readme#schedules' }, 'Read how to add one'), '.'),
+    empty: () => text() ? 'No schedule matches this search.' : html('span', {}, 'There are no schedules. ', html('a', { href: 'readme#schedules' }, 'Read how to add one'), '.'),
   });
   const hint = "Each due time adds a task. A finished task was acknowledged or cancelled. Times are in your browser's time zone.";
   return card('Schedules', html('p', { class: 'hint' }, hint), html('div', { class: 'task-filters' }, form), list.element);

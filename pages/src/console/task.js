@@ -11,7 +11,7 @@ import { taskButtons } from './task_actions.js';
 import { requestTasks } from './task_requests.js';
 import { taskSearch } from './task_search.js';
 import { failure, fromNow, hasFinished, retention, runningTime, stateBadge, taskResult } from './task_state.js';
-import { card, code, definitions, heading, notice, withId } from './widgets.js';
+import { card, code, definitions, heading, notice, userName, withId } from './widgets.js';
 
 /** @import { Channel } from './channels.js' */
 /** @import { Child } from './dom.js' */
@@ -41,7 +41,7 @@ function facts({ time, startedAt, finishedAt, due, worker, name, user, group, tr
     Finished: finishedAt !== undefined && timestamp(finishedAt),
     Worker: worker && code(worker),
     Name: name && code(name),
-    User: user && code(user),
+    User: user && userName(user),
     Group: group && code(group),
     'Trace id': traceparent && code(traceparent.split('-')[1]),
   });

@@ -2,7 +2,7 @@
 
 import { describe } from './api.js';
 import { html, update } from './dom.js';
-import { NONE, date, duration } from './format.js';
+import { NONE, date, duration, quoted } from './format.js';
 import { address } from './route.js';
 
 /** @import { Child } from './dom.js' */
@@ -49,8 +49,11 @@ export function moment(time) {
   return html('span', {}, date(time), html('small', {}, ahead > 0 ? `in ${duration(ahead)}` : `${duration(-ahead)} ago`));
 }
 
+/** @param {string} user Shown with all of its spaces. */
+export const userName = (user) => html('bdi', { class: 'code user' }, quoted(user));
+
 /** @param {string | null | undefined} user */
-export const userLink = (user) => user ? html('a', { href: address('connections', { user }) }, code(user)) : NONE;
+export const userLink = (user) => user ? html('a', { href: address('connections', { user }) }, userName(user)) : NONE;
 
 /** @param {string | null | undefined} id A channel's name or id. */
 export const channelLink = (id) => id ? html('a', { href: address('channel', { id }) }, code(id)) : NONE;
