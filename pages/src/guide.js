@@ -10,14 +10,13 @@ if (configured.http) {
 }
 
 // The other examples start a server on the reader's machine. If this server runs there too, they use its port instead of the default.
-const DEFAULT_PORT = '8080';
 const isLocal = location.protocol === 'http:' && ['127.0.0.1', 'localhost', '[::1]'].includes(location.hostname) && service.http === location.origin;
-const port = (isLocal && location.port) || DEFAULT_PORT;
-if (port !== DEFAULT_PORT) {
-  for (const code of prose.querySelectorAll('.page:not(#changelog) code')) {
-    // The text also states the default as a fact, and the examples with `localhost` address the fixed port of compose.yml.
-    const before = code.closest('pre') ? '(?<!localhost:)' : '(?<=://127\\.0\\.0\\.1:|Port: )';
-    code.textContent = code.textContent.replace(new RegExp(`${before}\\b${DEFAULT_PORT}\\b`, 'g'), port);
+const { port } = location;
+if (isLocal && port && port !== '8080') {
+  for (const code of prose.querySelectorAll('.page:not(#changelog, #settings, #command-options) code')) {
+    // Outside the samples, a bare address states the default as a fact.
+    const used = code.closest('pre') ? /(?<=127\.0\.0\.1:|--port )8080\b/g : /(?<=\/\/127\.0\.0\.1:|Port: )8080\b/g;
+    code.textContent = code.textContent.replace(used, port);
     if (code.textContent.includes(`:${port}`)) code.closest('.page').classList.add('uses-port');
   }
   document.getElementById('port-note').textContent = `The samples use this server's port. If you start another server for them, set “port = ${port}” at the top of its wrs.toml, or pass “--port ${port}”.`;

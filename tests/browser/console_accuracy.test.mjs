@@ -74,12 +74,13 @@ describe('the accuracy of the console', { skip: withoutChromium }, () => {
     return response;
   }
 
-  test('a bulk action applies to the filter that is shown, and states it with its count', { skip: withoutQueues }, async (t) => {
-    for (const group of ['customer-42', 'customer-42', 'a', 'b', 'c']) {
+  test('a bulk action applies to the filter that is shown, and only to the tasks that its dialog has counted', { skip: withoutQueues }, async (t) => {
+    async function addDeadLetter(group) {
       await publish('jobs:bulk', 'task', `?group=${group}`);
       const [{ lease }] = await manage(node, 'POST', '/channels/jobs:bulk/leases');
       await manage(node, 'POST', `/channels/jobs:bulk/leases/${lease}/nack?dead=true`);
     }
+    for (const group of ['customer-42', 'customer-42', 'a', 'b', 'c']) await addDeadLetter(group);
     const { page, dialog, press, confirm } = await openConsole(t, 'channel?id=jobs:bulk&state=dead');
     const scope = () => dialog.locator('dd').allTextContents();
     const filter = page.getByLabel('Only this group');
@@ -102,9 +103,25 @@ describe('the accuracy of the console', { skip: withoutChromium }, () => {
     assert.match(address, /group=customer-42$/);
     await press('Discard all dead letters of group customer-42');
     await soon(scope, ['jobs:bulk', 'customer-42', '2']);
+    await addDeadLetter('customer-42');
     await confirm('Discard');
     await page.getByText('Discarded 2 tasks.').waitFor();
-    assert.deepEqual((await manage(node, 'GET', '/channels/jobs:bulk/dead')).map(({ group }) => group), ['a', 'b', 'c']);
+    const groupsIn = async (state) => (await manage(node, 'GET', `/channels/jobs:bulk/tasks?state=${state}`)).map(({ group }) => group);
+    assert.deepEqual(await groupsIn('dead'), ['a', 'b', 'c', 'customer-42']);
+
+    await press('Show all groups');
+    await press('Retry all dead letters');
+    await soon(scope, ['jobs:bulk', 'all groups', '4']);
+    await addDeadLetter('late');
+    await confirm('Retry');
+    await page.getByText('Retried 4 tasks.').waitFor();
+    await page.getByRole('button', { name: /^Ready/ }).click();
+    await press('Cancel all ready tasks');
+    await soon(scope, ['jobs:bulk', 'all groups', '4']);
+    await publish('jobs:bulk', 'task', '?group=later');
+    await confirm('Cancel');
+    await page.getByText('Cancelled 4 tasks.').waitFor();
+    assert.deepEqual([await groupsIn('dead'), await groupsIn('ready')], [['late'], ['later']]);
   });
 
   test('a task whose response is lost is added once, and shows its due time', { skip: withoutQueues }, async (t) => {

@@ -1,4 +1,4 @@
-// Operating work queues with only the console: finding problems, tasks and results, pausing, running tasks early, and schedules.
+// Operating work queues with only the console: finding problems, tasks, groups and results, pausing, running tasks early, and schedules.
 
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync } from 'node:fs';
@@ -17,6 +17,7 @@ const NAMESPACES = {
   jobs: { pattern: 'work-queue', queue: { attempts: 1, concurrency: 20, rate: '600/1m' } },
   kept: { pattern: 'work-queue', queue: { keep: '2d' } },
   fair: { pattern: 'work-queue', queue: { ordered: false, groupSize: 1000 } },
+  tenants: { pattern: 'work-queue', queue: { groupSize: 4 } },
 };
 const SCHEDULES = { leap: { queue: 'jobs:reports', cron: '0 3 29 2 *', timezone: 'Europe/Berlin', data: { report: MARKUP } } };
 
@@ -315,7 +316,7 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     await change('Run now');
     await soon(counts, ['1', '0', '0', '0', '0']);
     await manage(node, 'POST', `/channels/${id}/leases?for=1h&token=${token}`);
-    await change('Pause');
+    await change(/^Pause$/);
     await page.getByRole('button', { name: 'Resume' }).waitFor();
     assert.equal(await fact('Workers'), 'busy with 1 task');
 
@@ -378,12 +379,12 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     t.after(() => Promise.all(['jobs:groups', 'fair:groups'].map((queue) => relay.deleteChannel(queue))));
     const facts = () => Promise.all(['Groups', 'Group limit', 'Group size'].map(fact));
     await soon(facts, ['ordered', '1', 'no limit']);
-    await page.getByText('These wait for earlier tasks of their group.').waitFor();
+    await page.getByText('These wait for earlier tasks of their group').waitFor();
     await open('channel?id=fair:groups&state=blocked');
     await soon(facts, ['unordered', 'no limit', '1,000']);
-    await page.getByText('These wait for a leased task of their group').waitFor();
+    await page.getByText('These wait for other tasks of their group').waitFor();
     await page.getByRole('button', { name: /^Ready/ }).click();
-    await page.getByText('Their groups take turns.').waitFor();
+    await page.getByText('Their groups take turns').waitFor();
   });
 
   test('an operator adds a task for a time of their own zone, and pauses for a duration', async (t) => {
@@ -395,11 +396,11 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     const submit = async (label, text) => { await dialog.getByLabel(label).fill(text); await page.keyboard.press('Enter'); };
     const day = new Date(Date.now() + 100 * 86400000).toISOString().slice(0, 10);
     await page.getByRole('button', { name: 'Add a task' }).click();
-    for (const [label, text] of [['Data', 'reminder'], ['Due at', `${day}T09:30`]]) await dialog.getByLabel(label).fill(text);
+    for (const [label, text] of [['Data', 'reminder'], ['Priority', '-5'], ['Due at', `${day}T09:30`]]) await dialog.getByLabel(label).fill(text);
     await submit('Delay', '1h');
     await dialog.locator('.notice:not(:empty)').waitFor();
     await submit('Delay', '');
-    await soon(() => cells('Delayed tasks', 'Task'), ['reminder']);
+    await soon(() => cells('Delayed tasks', 'Task'), ['reminderpriority -5']);
     assert.equal((await manage(node, 'GET', `/channels/${queue}/tasks?state=delayed`))[0].due, Date.parse(`${day}T09:30:00+09:00`));
 
     await page.getByRole('button', { name: 'Pause' }).click();
@@ -409,6 +410,79 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     await open('overview');
     await soon(() => cells(ATTENTION, 'Problem'), ['paused, 2 h left']);
     await showsOnlyText();
+
+    // A colleague pauses the queue for good while the dialog is open.
+    await manage(node, 'POST', `/channels/${queue}/resume`);
+    await open(`channel?id=${queue}`);
+    await page.getByRole('button', { name: 'Pause' }).click();
+    await manage(node, 'POST', `/channels/${queue}/pause`);
+    await submit('Duration', '30s');
+    await page.getByText(`Paused ${queue} until you resume it.`).waitFor();
+  });
+
+  test('an operator sees whose tasks fill a queue, and pauses, resumes and cancels that group', async (t) => {
+    const queue = 'tenants:mail';
+    const add = (group, query = '') => call(node, 'POST', `/channels/${queue}/messages?group=${group}${query}`, 'task');
+    for (const query of ['', '', '&delay=36h', '', '']) await add('acme', query);
+    for (const group of 'abcdef') await add(group);
+    const { page, open, cells, counts, change, showsOnlyText } = await openConsole(t, `channel?id=${queue}&state=blocked`);
+    t.after(() => relay.deleteChannel(queue));
+    const first = (...titles) => Promise.all(titles.map(async (title) => (await cells('Groups', title))[0]));
+    await soon(() => first('Group', 'Status', 'Ready', 'Blocked'), ['acme', 'full', '1', '3']);
+    assert.match((await first('Size'))[0], /^[1-9][\d.]* (Ki)?B$/);
+    await soon(async () => (await cells('Blocked tasks', 'Due')).map((text) => text.slice(-8)), ['–', 'in 1.5 d', '–']);
+    assert.equal((await cells('Groups', 'Group')).length, 5);
+    await page.getByRole('button', { name: 'Show more' }).click();
+    await soon(async () => (await cells('Groups', 'Group')).length, 7);
+    await soon(counts, ['7', '0', '3', '0', '0']);
+    await showsOnlyText();
+
+    await page.getByRole('button', { name: 'Show group acme' }).click();
+    await soon(counts, ['1', '0', '3', '0', '0']);
+    await change('Pause group acme', 'Pause');
+    await soon(async () => [await counts(), await cells('Groups', 'Status')], [['0', '0', '4', '0', '0'], ['fullpaused']]);
+    assert.equal((await manage(node, 'GET', `/channels/${queue}`)).paused, false);
+    await change('Resume group acme', 'Resume');
+    await soon(counts, ['1', '0', '3', '0', '0']);
+
+    await page.getByLabel('Only this group').fill('a');
+    await page.getByRole('button', { name: 'Cancel group a', exact: true }).click();
+    await soon(() => page.getByRole('dialog').locator('dd').allTextContents(), [queue, 'a', '1']);
+    await add('a');
+    await page.getByRole('button', { name: 'Cancel these tasks' }).click();
+    await page.getByText('Cancelled 1 task.').waitFor();
+    await page.getByRole('button', { name: 'Show all groups' }).click();
+    await soon(counts, ['7', '0', '3', '0', '0']);
+    await open(`refusals?channel=${queue}`);
+    await soon(async () => /^group-full.*"acme"/.test(await cells('Refusals', 'Reason')), true);
+  });
+
+  test('until all nodes are upgraded, the groups are unknown, and a bulk action needs consent to include uncounted tasks', async (t) => {
+    const queue = 'jobs:mixed';
+    await relay.publish(queue, 'task', { group: 'acme' });
+    const { page, open, cells, counts, pretend } = await openConsole(t, 'queues', /status of 503/);
+    t.after(() => relay.deleteChannel(queue));
+    for (const name of [queue, (await manage(node, 'GET', `/channels/${queue}`)).id]) await pretend(`/channels/${name}`, () => ({ asOf: undefined }));
+    let requests = 0;
+    await page.route(({ pathname }) => pathname.endsWith('/groups'), (route) => {
+      requests++;
+      return route.fulfill({ status: 503, json: { detail: 'Upgrade all nodes.' } });
+    });
+    await open(`channel?id=${queue}`);
+    await soon(async () => [await counts(), await cells('Ready tasks', 'Task')], [['1', '0', '0', '0', '0'], ['task']]);
+    assert.equal(requests, 0, 'opening a queue must not switch the storage format');
+    await page.getByLabel('Only this group').fill('acme');
+    await page.getByText('The groups cannot be shown. Upgrade all nodes.').waitFor();
+    assert.deepEqual(await counts(), Array(5).fill('–'));
+
+    await page.getByRole('button', { name: 'Cancel all ready tasks of group acme' }).click();
+    const consent = page.getByLabel('Include tasks that are not counted here');
+    await consent.waitFor();
+    await page.getByRole('button', { name: 'Cancel these tasks' }).click();
+    assert.equal((await manage(node, 'GET', `/channels/${queue}`)).ready, 1);
+    await consent.check();
+    await page.getByRole('button', { name: 'Cancel these tasks' }).click();
+    await page.getByText('Cancelled 1 task.').waitFor();
   });
 
   test('old tasks without workers are a problem, and unknown values are not shown as zero', async (t) => {

@@ -176,7 +176,7 @@ describe('the manual', { skip: withoutChromium }, () => {
     const samples = await page.locator('pre code').allTextContents();
     const withDefaultPort = (texts) => texts.map((text) => text.replaceAll(node.port, '8080'));
     assert.deepEqual(withDefaultPort(samples), withDefaultPort(source));
-    assert.deepEqual(await page.locator('.page:not(#changelog) pre', { hasText: '127.0.0.1:8080' }).allTextContents(), []);
+    assert.deepEqual(await page.locator('.page:not(#changelog, #settings, #command-options) pre', { hasText: '127.0.0.1:8080' }).allTextContents(), []);
     assert.ok(await page.getByText(`pass “--port ${node.port}”`).isVisible());
     assert.ok(await page.locator('#concepts > pre.diagram').count() > 0, 'a diagram has no button to copy it');
     const languages = (selector) => page.$$eval(selector, (all) => [...new Set(all.map(({ dataset }) => dataset.language))].filter(Boolean).sort());

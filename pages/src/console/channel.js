@@ -138,7 +138,7 @@ export function showChannel(root, params, signal) {
     else if (!channel.queue) body.replaceChildren(...contents(channel, own, onError));
     else {
       tasks = taskCard(own, channel, channelTokens.get(label), params, { onChange: refresh, onError });
-      body.replaceChildren(tasks.element, channelWebhooks(own, channel));
+      body.replaceChildren(tasks.groups, tasks.element, channelWebhooks(own, channel));
     }
   }
 

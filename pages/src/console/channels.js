@@ -35,6 +35,7 @@ import { badge, card, channelLink, code, heading } from './widgets.js';
  * @property {number | null} [oldestReadyAge]
  * @property {boolean | null} [paused]
  * @property {number | null} [pausedUntil] Only during a pause that ends by itself.
+ * @property {string | null} [asOf] Limits a bulk action to the tasks in these counts. Missing until the store has the format of 0.12.
  * @property {number | null} [waitingWorkers]
  * @property {number | null} [stalledFor]
  * @property {number | null} [failingFor]

@@ -27,11 +27,11 @@ export function poll(signal, load, report, interval = POLL_MS) {
     const own = run = new AbortController();
     const error = await load(own.signal).then(() => null, (error) => error);
     if (own.signal.aborted) return;
+    const isRepeated = report(error) === true;
     const wait = typeof interval === 'function' ? interval() : interval;
     isDone = wait === Infinity;
     // Each repetition of a refused request would appear among the refusals.
-    if (!isDone && !isPermanent(error)) timer = setTimeout(start, wait);
-    if (report(error) === true) timer = setTimeout(start, wait);
+    if (!isDone && !own.signal.aborted && (isRepeated || !isPermanent(error))) timer = setTimeout(start, wait);
   };
   signal.addEventListener('abort', stop);
   document.addEventListener('visibilitychange', () => isDone || start(), { signal });

@@ -5,6 +5,7 @@ import { confirmChange } from './dialog.js';
 import { html, update } from './dom.js';
 import { NONE, date, duration, exact, truncated } from './format.js';
 import { filters, liveList, searchInput } from './list.js';
+import { groupCard } from './queue_groups.js';
 import { address, saveParams } from './route.js';
 import { Table } from './table.js';
 import { plural, stateButtons, taskButtons } from './task_actions.js';
@@ -24,27 +25,28 @@ const CHARACTERS_MAX = 300;
 const STATES = {
   ready: { label: 'Ready', hint: 'These wait for a worker, and run in this order.' },
   delayed: { label: 'Delayed', hint: 'These wait for their due time or backoff.' },
-  blocked: { label: 'Blocked', hint: 'These wait for earlier tasks of their group.' },
+  blocked: { label: 'Blocked', hint: 'These wait for earlier tasks of their group, or for its pause to end.' },
   leased: { label: 'Leased', hint: 'Workers have these now. Each page starts with the task that has run longest.' },
   dead: { label: 'Dead', hint: 'These have failed for good, and stay until you retry or discard them.' },
   finished: { label: 'Finished', hint: 'These have succeeded, or were cancelled or replaced. The newest is first.' },
 };
 /** The hints that differ in a queue with `ordered = false`. @type {Partial<Record<State, string>>} */
 const UNORDERED_HINTS = {
-  ready: 'These wait for a worker. Their groups take turns.',
-  blocked: "These wait for a leased task of their group to end, because of the group limit, or because a group's replacing or scheduled tasks run one at a time.",
+  ready: 'These wait for a worker. Their groups take turns, and within a group the highest priority runs first.',
+  blocked: "These wait for other tasks of their group, or for its pause to end. The group limit applies, and a group's replacing or scheduled tasks run one at a time.",
 };
 
 /** @param {Task} task */
 function content(task) {
-  const { type, data, user, name } = task;
-  const notes = [name && code(name), user && html('span', {}, 'from ', userName(user)), type === 'binary' && 'binary, as Base64'];
+  const { type, data, user, name, priority } = task;
+  const notes = [name && code(name), user && html('span', {}, 'from ', userName(user)), priority !== undefined && `priority ${priority}`, type === 'binary' && 'binary, as Base64'];
   return html('div', {}, code(truncated(data, CHARACTERS_MAX)), ...notes.map((note) => note && html('small', {}, note)), ...failure(task));
 }
 
 /** @type {Partial<Record<State, import('./table.js').Column<Task>[]>>} */
 const DETAILS = {
   delayed: [{ title: 'Due', cell: ({ due }) => moment(due) }],
+  blocked: [{ title: 'Due', cell: ({ due }) => moment(due) }],
   leased: [
     { title: 'Worker', cell: ({ worker }) => code(worker) },
     { title: 'Running for', cell: (task) => html('span', {}, runningTime(task), html('small', {}, `Lease ends ${fromNow(task.deadline)}`)) },
@@ -77,7 +79,8 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
   let shown = new AbortController();
   let refresh = () => {};
 
-  const queue = { id, label, token, onChange() { refresh(); onChange(); } };
+  const queue = { id, label, token, onChange() { refresh(); groups.refresh(); onChange(); } };
+  const selectedGroup = () => params.get('group') || undefined;
 
   /** @param {string} cursor */
   const taskLink = (cursor) => html('a', { class: 'nowrap', href: address('task', { queue: label, id: cursor }) }, code(cursor));
@@ -85,6 +88,8 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
   function add() {
     const data = html('textarea', { rows: '4', required: true, autofocus: true, spellcheck: 'false' });
     const [group, delay] = ['none', 'none, or such as 10m'].map((placeholder) => html('input', { type: 'text', placeholder, autocomplete: 'off' }));
+    const priority = html('input', { type: 'number', min: '-100', max: '100', placeholder: '0' });
+    const priorityField = html('div', {}, field('Priority', priority), html('small', {}, 'From -100 to 100. Higher runs first.', isOrdered && ' Only for tasks without a group.'));
     const at = html('input', { type: 'datetime-local', max: '9999-12-31T23:59' });
     const atField = html('div', {}, field('Due at', at), html('small', {}, "Instead of a delay, in your browser's time zone."));
     const replace = html('input', { type: 'checkbox', change: () => { group.required = replace.checked; } });
@@ -95,20 +100,23 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
     const attempts = new Map();
     confirmChange({
       title: 'Add a task',
-      content: [html('div', { class: 'stack' }, field('Data', data), field('Group', group), field('Delay', delay), atField, replaceField)],
+      content: [html('div', { class: 'stack' }, field('Data', data), field('Group', group), priorityField, field('Delay', delay), atField, replaceField)],
       action: 'Add',
       isHarmless: true,
       async run() {
-        const query = { token, group: group.value.trim(), delay: delay.value.trim(), at: at.value && new Date(at.value).toISOString(), replace: replace.checked ? 'true' : undefined };
+        const query = {
+          token, group: group.value.trim(), priority: Number(priority.value) || undefined,
+          delay: delay.value.trim(), at: at.value && new Date(at.value).toISOString(), replace: replace.checked ? 'true' : undefined,
+        };
         const task = JSON.stringify([data.value, query]);
         const first = attempts.get(task);
         const attempt = first ?? { key: crypto.getRandomValues(new Uint32Array(4)).join('-'), time: Date.now() };
         attempts.set(task, attempt);
         const resent = first && Math.max(0, Date.now() - first.time);
-        /** @type {{ data: { cursor: string } }} */
+        /** @type {{ data: { cursor: string, priority?: number } }} */
         const receipt = await request(path('channels', id, 'messages'), { method: 'POST', query: { ...query, resent }, text: data.value, key: attempt.key });
         queue.onChange();
-        return withId('Added task ', receipt.data.cursor, '.');
+        return withId('Added task ', receipt.data.cursor, receipt.data.priority === query.priority ? '.' : ', but without its priority, because a node is not upgraded.');
       },
     });
   }
@@ -120,7 +128,7 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
     for (const [index, tab] of tabs.entries()) tab.ariaPressed = String(states[index] === state);
     const isFinished = state === 'finished';
     const size = state === 'leased' ? LEASED_PAGE_SIZE : PAGE_SIZE;
-    const group = params.get('group') || undefined;
+    const group = selectedGroup();
     // Finding a group's records can take the server through millions of others.
     const isSearch = isFinished && group !== undefined;
     /** @type {Table<Task>} */
@@ -134,7 +142,7 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
         ? { title: 'Result', kind: 'wide', cell: (task) => taskResult(task, CHARACTERS_MAX) }
         : { title: 'Actions', kind: 'actions', cell: (task) => taskButtons(queue, { ...task, state }) },
     ]);
-    const all = html('div', { class: 'buttons', hidden: true }, ...isFinished ? [] : stateButtons(queue, state, 'all', group));
+    const all = html('div', { class: 'buttons', hidden: true }, ...isFinished ? [] : stateButtons(queue, state, group));
     /** @type {string | undefined} */
     let next;
     const list = liveList(table, AbortSignal.any([signal, shown.signal]), {
@@ -168,25 +176,47 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
   }
 
   const showSelected = () => show(states.find((state) => state === params.get('state')) ?? 'ready');
+
+  /** @param {Partial<Record<import('./task_requests.js').State, number | null>>} source The queue, or the selected group. */
+  function fillTiles(source = {}) {
+    for (const [index, state] of states.entries()) {
+      if (state === 'finished') continue;
+      update(counts[index], exact(source[state]));
+      tabs[index].classList.toggle('any', Boolean(source[state]));
+    }
+  }
+
+  let latest = channel;
+  function onFilter() {
+    fillTiles(selectedGroup() ? {} : latest);
+    showSelected();
+    groups.refresh();
+  }
+
+  const groupInput = searchInput('group', 'Exact name', '[\\w\\-.@\\|=+~!:]+');
+  const form = filters(params, signal, onFilter, { 'Only this group': groupInput });
+  const groups = groupCard(signal, queue, {
+    selected: selectedGroup,
+    select(group) {
+      groupInput.value = group;
+      form.requestSubmit();
+    },
+    onCounts: (group) => selectedGroup() && fillTiles(group),
+  });
   showSelected();
-  const form = filters(params, signal, showSelected, { 'Only this group': searchInput('group', 'Exact name', '[\\w\\-.@\\|=+~!:]+') });
   const tools = html('div', { class: 'tools' }, html('button', { type: 'button', class: 'small', click: add }, 'Add a task'));
   return {
+    groups: groups.element,
     element: card('Tasks', tools, html('div', { class: 'states', role: 'group', 'aria-label': 'State' }, ...tabs),
       html('div', { class: 'task-filters' }, form, taskSearch(label)), body),
     /** @param {import('./channels.js').Channel} channel */
     showCounts(channel) {
       update(kept, retention(channel));
-      for (const [index, state] of states.entries()) {
-        // The server does not count the records of a queue.
-        if (state === 'finished') {
-          update(counts[index], channel.queue?.keep ? `last ${duration(channel.queue.keep)}` : 'not kept');
-          continue;
-        }
-        const count = channel[state];
-        update(counts[index], exact(count));
-        tabs[index].classList.toggle('any', Boolean(count));
-      }
+      // The server does not count the records of a queue.
+      update(counts[states.indexOf('finished')], channel.queue?.keep ? `last ${duration(channel.queue.keep)}` : 'not kept');
+      latest = channel;
+      if (!selectedGroup()) fillTiles(channel);
+      groups.show(channel);
     },
   };
 }

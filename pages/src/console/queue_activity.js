@@ -23,7 +23,7 @@ function warning(queue) {
   const end = queue.pausedUntil ? `${timestamp(queue.pausedUntil)}, or until ` : '';
   if (queue.paused) return `This queue is paused. It accepts tasks, but workers get none until ${end}you resume it.`;
   if (isUnattended(queue)) return 'Tasks are ready, but this queue has no workers.';
-  if (isStalled(queue)) return `Tasks are ready, but none has started or succeeded for ${duration(queue.stalledFor ?? 0)}. A leased task may have hung.`;
+  if (isStalled(queue)) return `Tasks are ready, but none has started or succeeded for ${duration(queue.stalledFor ?? 0)}.${queue.leased ? ' A leased task may have hung.' : ''}`;
   return isFailing(queue) ? `Every attempt has failed for ${duration(queue.failingFor ?? 0)}. The delayed tasks show their errors.` : '';
 }
 

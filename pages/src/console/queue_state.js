@@ -35,16 +35,19 @@ export const isStalled = (queue) => (queue.stalledFor ?? 0) > STALLED_MS;
  */
 export const isFailing = (queue) => (queue.failingFor ?? 0) > FAILING_MS;
 
+/** @param {Pick<Channel, 'paused' | 'pausedUntil'>} state Of a queue or a group. */
+export const pausedBadge = ({ paused, pausedUntil }) => paused && badge(pausedUntil ? `paused, ${duration(pausedUntil - Date.now())} left` : 'paused', 'warn');
+
 /**
  * A badge with the reason why no task succeeds, if there is one.
  * @param {Channel} queue
  */
 export function stoppedBadge(queue) {
-  if (queue.paused) return badge(queue.pausedUntil ? `paused, ${duration(queue.pausedUntil - Date.now())} left` : 'paused', 'warn');
+  if (queue.paused) return pausedBadge(queue);
   if (isUnattended(queue)) return badge('no workers', 'bad');
   /** @type {(state: string, text: string) => HTMLElement} */
   const link = (state, text) => html('a', { href: address('channel', { id: queue.name ?? queue.id, state }) }, badge(text, 'bad'));
-  if (isStalled(queue)) return link('leased', `no progress for ${duration(queue.stalledFor ?? 0)}`);
+  if (isStalled(queue)) return link(queue.leased ? 'leased' : 'ready', `no progress for ${duration(queue.stalledFor ?? 0)}`);
   return isFailing(queue) && link('delayed', `failing for ${duration(queue.failingFor ?? 0)}`);
 }
 

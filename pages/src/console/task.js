@@ -33,7 +33,7 @@ function progress(task) {
 }
 
 /** @param {Task} task */
-function facts({ time, startedAt, finishedAt, due, worker, name, user, group, traceparent }) {
+function facts({ time, startedAt, finishedAt, due, worker, name, user, group, priority, traceparent }) {
   return definitions({
     Added: timestamp(time),
     'Due at': due !== undefined && timestamp(due),
@@ -43,6 +43,7 @@ function facts({ time, startedAt, finishedAt, due, worker, name, user, group, tr
     Name: name && code(name),
     User: user && userName(user),
     Group: group && code(group),
+    Priority: priority !== undefined && String(priority),
     'Trace id': traceparent && code(traceparent.split('-')[1]),
   });
 }

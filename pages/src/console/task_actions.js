@@ -3,10 +3,12 @@
 import { path, request } from './api.js';
 import { confirmChange } from './dialog.js';
 import { html, update } from './dom.js';
-import { counted } from './format.js';
+import { counted, exact } from './format.js';
 import { countTasks } from './task_requests.js';
 import { code, definitions, rowButton, withId } from './widgets.js';
 
+/** @import { State } from './task_requests.js' */
+/** @typedef {keyof typeof ACTIONS} Action */
 /**
  * @typedef {object} Queue
  * @property {string} id
@@ -17,6 +19,8 @@ import { code, definitions, rowButton, withId } from './widgets.js';
 
 /** A million tasks are cancelled in many steps. */
 const CHANGE_TIMEOUT_MS = 600000;
+/** @type {State[]} */
+const WAITING = ['ready', 'delayed', 'blocked'];
 const ACTIONS = {
   retry: { label: 'Retry', effect: 'Workers will get each task again, with no attempts used.', result: 'Retried' },
   discard: { label: 'Discard', effect: 'A discarded task is deleted and cannot be restored.', result: 'Discarded' },
@@ -49,39 +53,74 @@ function runButton({ id, token, onChange }, cursor) {
 
 /**
  * @param {Queue} queue
- * @param {string} state
+ * @param {Action} action
  * @param {string} cursor A task, or `all`.
- * @param {string} [group] Limits `all`.
+ * @param {{ state?: string, group?: string, asOf?: string }} selection Limits `all`.
  */
-export function stateButtons(queue, state, cursor, group) {
-  const { id, token, onChange } = queue;
-  const isAll = cursor === 'all';
-  /** @type {(keyof typeof ACTIONS)[]} */
-  const actions = state === 'dead' ? ['retry', 'discard'] : ['cancel'];
-  return actions.map((action) => {
-    const { label: verb, effect, result } = ACTIONS[action];
-    const [label, subject] = isAll ? [`${verb} all`, plural(state, group)] : [verb, `task ${cursor}`];
-    const resource = path('channels', id, action === 'cancel' ? 'tasks' : 'dead', cursor, action);
-    const query = { token, group, state: isAll && action === 'cancel' ? state : undefined };
-    const count = html('span');
-    const scope = html('dl', { class: 'facts' }, ...definitions({ Queue: code(queue.label), Group: group ? code(group) : 'all groups', Tasks: count }));
-    async function prepare() {
-      update(count, 'counting…');
-      update(count, await countTasks(queue, state, group));
-    }
-    return rowButton(label, subject, () => confirmChange({
-      title: isAll ? `${label} ${subject}?` : withId(`${label} task `, cursor, '?'),
-      content: [isAll && scope, html('p', {}, effect)],
-      prepare: isAll ? prepare : undefined,
-      action: `${verb} ${isAll ? 'these tasks' : 'this task'}`,
-      async run() {
-        /** @type {{ data: { count: number } }} */
-        const { data } = await request(resource, { method: 'POST', query, timeout: CHANGE_TIMEOUT_MS });
-        onChange();
-        return `${result} ${counted(data.count, 'task')}.`;
-      },
-    }));
+async function change({ id, token, onChange }, action, cursor, selection = {}) {
+  const resource = path('channels', id, action === 'cancel' ? 'tasks' : 'dead', cursor, action);
+  /** @type {{ data: { count: number, asOf?: string } }} */
+  const { data } = await request(resource, { method: 'POST', query: { token, ...selection }, timeout: CHANGE_TIMEOUT_MS });
+  onChange();
+  const ignored = selection.asOf && !data.asOf ? ' A node that is not upgraded has also included tasks that were not counted.' : '';
+  return `${ACTIONS[action].result} ${counted(data.count, 'task')}.${ignored}`;
+}
+
+/**
+ * Asks before a change of many tasks. The server applies it only to the tasks that the dialog has counted. Where it cannot, the operator
+ * must agree to that.
+ * @param {Queue} queue
+ * @param {Action} action
+ * @param {{ state?: State, group?: string }} selection Without a state, it is all waiting tasks of the group.
+ * @param {{ title: Node | string, effect: string }} texts
+ */
+function askToChangeAll(queue, action, { state, group }, { title, effect }) {
+  const [count, consent] = [html('span', {}, 'counting…'), html('div')];
+  /** @type {string | undefined} */
+  let asOf;
+  confirmChange({
+    title,
+    content: [html('dl', { class: 'facts' }, ...definitions({ Queue: code(queue.label), Group: group ? code(group) : 'all groups', Tasks: count })), html('p', {}, effect), consent],
+    async prepare() {
+      const counts = await countTasks(queue, group);
+      const numbers = (state ? [state] : WAITING).map((state) => counts[state] ?? NaN);
+      const total = numbers.reduce((sum, number) => sum + number);
+      update(count, Number.isNaN(total) ? 'unknown' : exact(total));
+      asOf = counts.asOf ?? undefined;
+      update(consent, ...asOf ? [html('p', { class: 'hint' }, 'Tasks that arrive after this count are not affected.')] : [
+        html('p', { class: 'notice warn' }, 'The server cannot limit this change to counted tasks yet, for example during an upgrade.'),
+        html('label', { class: 'check' }, html('input', { type: 'checkbox', required: true }), 'Include tasks that are not counted here'),
+      ]);
+    },
+    action: `${ACTIONS[action].label} these tasks`,
+    run: () => change(queue, action, 'all', { state: action === 'cancel' ? state : undefined, group, asOf }),
   });
+}
+
+/** @type {(state: string) => Action[]} */
+const actionsIn = (state) => state === 'dead' ? ['retry', 'discard'] : ['cancel'];
+
+/**
+ * The buttons that change all tasks in a state.
+ * @param {Queue} queue
+ * @param {State} state
+ * @param {string} [group]
+ */
+export function stateButtons(queue, state, group) {
+  return actionsIn(state).map((action) => {
+    const { label, effect } = ACTIONS[action];
+    const subject = plural(state, group);
+    return rowButton(`${label} all`, subject, () => askToChangeAll(queue, action, { state, group }, { title: `${label} all ${subject}?`, effect }));
+  });
+}
+
+/**
+ * @param {Queue} queue
+ * @param {string} group
+ */
+export function cancelGroupButton(queue, group) {
+  const effect = 'Its ready, delayed and blocked tasks are deleted and cannot be restored. A leased task may finish, but never starts again. Dead letters stay.';
+  return rowButton('Cancel', `group ${group}`, () => askToChangeAll(queue, 'cancel', { group }, { title: withId('Cancel group ', group, '?'), effect }));
 }
 
 /**
@@ -89,5 +128,14 @@ export function stateButtons(queue, state, cursor, group) {
  * @param {import('./task_requests.js').Task} task A task that has not finished.
  */
 export function taskButtons(queue, { state, cursor, due }) {
-  return html('div', { class: 'buttons' }, Boolean(due) && runButton(queue, cursor), ...stateButtons(queue, state, cursor));
+  const buttons = actionsIn(state).map((action) => {
+    const { label, effect } = ACTIONS[action];
+    return rowButton(label, `task ${cursor}`, () => confirmChange({
+      title: withId(`${label} task `, cursor, '?'),
+      content: [html('p', {}, effect)],
+      action: `${label} this task`,
+      run: () => change(queue, action, cursor),
+    }));
+  });
+  return html('div', { class: 'buttons' }, Boolean(due) && runButton(queue, cursor), ...buttons);
 }

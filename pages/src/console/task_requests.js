@@ -1,7 +1,6 @@
-// Reads tasks and their records from the API.
+// Reads tasks, their records and their groups from the API.
 
-import { path, request, requestText } from './api.js';
-import { exact } from './format.js';
+import { hasStatus, isAbsent, path, request, requestText } from './api.js';
 
 /**
  * @typedef {object} Task
@@ -18,6 +17,7 @@ import { exact } from './format.js';
  * @property {number | null} [failedAt] Null after an expired lease or a disconnect.
  * @property {string} [stack]
  * @property {string} [group]
+ * @property {number} [priority] Missing if it is 0.
  * @property {string} [user]
  * @property {string} [name]
  * @property {number} [startedAt] Like `worker`, only on a task that is leased, or that ended during a lease.
@@ -27,8 +27,9 @@ import { exact } from './format.js';
  * @property {boolean} [resultOmitted]
  * @property {string} [traceparent]
  */
+/** @typedef {'ready' | 'delayed' | 'blocked' | 'leased' | 'dead'} State The state of a task that has not finished. */
+/** @typedef {Record<State, number> & { group: string, tasks: number, bytes: number, full: boolean, paused: boolean, pausedUntil: number | null }} Group */
 
-const COUNTED_PAGES_MAX = 10;
 /** A JSON string, with its colon if it is a key, or a character that delimits values. */
 const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*":?|[{}[\],]/g;
 
@@ -87,17 +88,37 @@ export async function findTasks(id, state, query, signal) {
 }
 
 /**
- * Returns the number of tasks in a state, as text. The server does not count by group, so a group's tasks are listed.
+ * Returns the largest groups, or only the one in `query.group`.
  * @param {import('./task_actions.js').Queue} queue
- * @param {string} state
- * @param {string} [group]
+ * @param {{ group?: string, limit?: number }} query
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<{ groups: Group[], complete: boolean, asOf: string }>}
  */
-export async function countTasks({ id, token }, state, group) {
-  if (!group) return exact((await request(path('channels', id), { query: { token } })).data[state]);
-  for (let count = 0, pages = 1, after; ; pages++) {
-    const page = await findTasks(id, state, { group, after, limit: 1000, token });
-    count += page.data.length;
-    if (!page.next || pages === COUNTED_PAGES_MAX) return `${page.next ? 'at least ' : ''}${exact(count)}`;
-    after = page.next;
+export async function readGroups({ id, token }, query, signal) {
+  return (await request(path('channels', id, 'groups'), { query: { ...query, token }, signal })).data;
+}
+
+/** @param {unknown} error Whether the cluster cannot list groups now. A node of 0.11 does not have the route. */
+export const lacksGroups = (error) => hasStatus(error, 503) || (hasStatus(error, 404) && !isAbsent(error));
+
+/**
+ * Counts the tasks of a queue or a group. `asOf` limits a bulk action to these tasks. It is missing while nodes are not upgraded, and
+ * while the server is still counting the groups of an older release.
+ * @param {import('./task_actions.js').Queue} queue
+ * @param {string} [group]
+ * @returns {Promise<Partial<Record<State, number | null>> & { asOf?: string | null }>}
+ */
+export async function countTasks(queue, group) {
+  const readQueue = async () => (await request(path('channels', queue.id), { query: { token: queue.token } })).data;
+  const whole = group ? {} : await readQueue();
+  if (whole.asOf) return whole;
+  try {
+    // A store of an older release has `asOf` from its first request for groups on.
+    const { groups, complete, asOf } = await readGroups(queue, { group });
+    if (!group) return await readQueue();
+    return complete ? { ...groups[0], asOf } : {};
+  } catch (error) {
+    if (!lacksGroups(error)) throw error;
+    return whole;
   }
 }
