@@ -53,7 +53,12 @@ impl Problem {
     }
 
     pub(crate) fn jwt_revoked() -> Self {
-        Problem::unauthorized("The token was revoked: its claim \"iat\" precedes the user's revocation.")
+        Problem::unauthorized("The user's tokens were revoked after this one was issued. Request a new token.")
+            .coded(ErrorCode::TokenRevoked)
+    }
+
+    pub(crate) fn user_banned() -> Self {
+        Problem::unauthorized("The user is banned. New tokens are refused too, until the ban ends or is lifted.")
             .coded(ErrorCode::TokenRevoked)
     }
 }
@@ -65,6 +70,7 @@ impl From<TokenError> for Problem {
             TokenError::InvalidFor(_, check) => Problem::unauthorized(check).coded(ErrorCode::TokenInvalid),
             TokenError::Expired(_) => Problem::jwt_expired(),
             TokenError::Revoked(_) => Problem::jwt_revoked(),
+            TokenError::Banned(_) => Problem::user_banned(),
             TokenError::KeysPending => {
                 let detail = "The node is loading the token's key from WRS_JWT_KEYS. Retry later.";
                 Problem::unavailable(detail, RETRY_AFTER).coded(ErrorCode::KeysUnavailable).because(Reason::KeysPending)

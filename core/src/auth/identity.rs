@@ -19,6 +19,8 @@ pub(crate) enum TokenError {
     InvalidFor(Arc<str>, Cow<'static, str>),
     Expired(Arc<str>),
     Revoked(Arc<str>),
+    /// The revocation reaches into the future, so a new token would be refused too.
+    Banned(Arc<str>),
     /// The key may be in the next key set. Call `Broker::await_keys` and verify again.
     KeysPending,
     /// The key may be newer than the key set, which cannot be loaded again yet.
@@ -33,7 +35,10 @@ impl TokenError {
     /// The token's user, if its signature is valid.
     pub(crate) fn user(&self) -> Option<&Arc<str>> {
         match self {
-            TokenError::InvalidFor(user, _) | TokenError::Expired(user) | TokenError::Revoked(user) => Some(user),
+            TokenError::InvalidFor(user, _)
+            | TokenError::Expired(user)
+            | TokenError::Revoked(user)
+            | TokenError::Banned(user) => Some(user),
             TokenError::Invalid(_)
             | TokenError::KeysPending
             | TokenError::KeyUnknown
@@ -166,8 +171,10 @@ impl Identity {
     pub(crate) fn check(&self, millis: u64, not_before: Option<u64>) -> Result<(), TokenError> {
         if millis >= self.ends_at() {
             Err(TokenError::Expired(self.user.clone()))
-        } else if not_before.is_some_and(|not_before| self.issued() < not_before) {
-            Err(TokenError::Revoked(self.user.clone()))
+        } else if let Some(not_before) = not_before.filter(|not_before| self.issued() < *not_before) {
+            // Without a ban, a revocation reaches only to the next whole second.
+            let error = if not_before > millis / 1000 + 1 { TokenError::Banned } else { TokenError::Revoked };
+            Err(error(self.user.clone()))
         } else {
             Ok(())
         }

@@ -63,7 +63,8 @@ error_codes! {
         TokenExpired = "token-expired", [401],
             "The token has expired. Get a new one.";
         TokenRevoked = "token-revoked", [401],
-            "The token was issued before a [revocation](users.md#revoke-tokens-or-ban-a-user). Get a new one.";
+            "The token was issued before a [revocation](users.md#revoke-tokens-or-ban-a-user). Get a new one, \
+             unless `detail` says that the user is banned.";
         MayNotReceive = "may-not-receive", [403],
             "Neither the token, a rule nor your backend grants the [right](users.md#rights) to receive.";
         MayNotSend = "may-not-send", [403],

@@ -158,6 +158,7 @@ impl From<Rejection> for Problem {
             Rejection::TokenEnded => Problem::token_ended(),
             Rejection::JwtExpired => Problem::jwt_expired(),
             Rejection::JwtRevoked => Problem::jwt_revoked(),
+            Rejection::UserBanned => Problem::user_banned(),
             Rejection::NoChannel => Problem::no_channel(),
             Rejection::NodeFull => Problem::unavailable(
                 "The node has reached its client limit (WRS_MAX_CLIENTS). Retry later or on another node.",

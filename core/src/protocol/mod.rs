@@ -394,7 +394,9 @@ impl Adapters {
             BrokerEvent::IdentityEnded(conn, _) if self.logs_out(io, conn) => {}
             BrokerEvent::IdentityEnded(conn, error) => io.spawn(match (io.services.requests.tag(conn), error) {
                 (Some(tag), error) => Task::FailRequest(conn, tag, Arc::new(error.into())),
-                (None, TokenError::Revoked(_)) => Task::Close(conn, CloseCode::TOKEN_OVER, TOKEN_REVOKED),
+                (None, TokenError::Revoked(_) | TokenError::Banned(_)) => {
+                    Task::Close(conn, CloseCode::TOKEN_OVER, TOKEN_REVOKED)
+                }
                 (None, _) => Task::Close(conn, CloseCode::TOKEN_OVER, TOKEN_EXPIRED),
             }),
             BrokerEvent::RightsChanged(conn, change) => self.on_rights_changed(io, conn, change),

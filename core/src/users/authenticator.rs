@@ -283,5 +283,9 @@ mod tests {
         let mut error = |fields| authenticator.verify(&signed(fields), after(0, &catalogue)).err();
         assert_eq!(error(json!({})), Some(TokenError::Revoked("ada".into())));
         assert_eq!([json!({"iat": NOW + 1}), json!({"sub": "bob"})].map(error), [None, None]);
+        revoke(&mut catalogue, "ada", NOW + 60);
+        let mut error = |millis| authenticator.verify(&signed(json!({})), after(millis, &catalogue)).err();
+        assert_eq!(error(0), Some(TokenError::Banned("ada".into())));
+        assert_eq!(error(60_000), Some(TokenError::Revoked("ada".into())));
     }
 }

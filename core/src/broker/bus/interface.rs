@@ -198,6 +198,7 @@ pub(crate) enum Rejection {
     /// The client's JWT expired while it waited.
     JwtExpired,
     JwtRevoked,
+    UserBanned,
     /// The cluster cannot decide now.
     Unavailable,
     /// The subscription has timed out in the queue that paces new subscriptions (`entrance`).

@@ -499,6 +499,7 @@ impl Subscriptions {
                 | Rejection::TokenEnded
                 | Rejection::JwtExpired
                 | Rejection::JwtRevoked
+                | Rejection::UserBanned
                 | Rejection::Unavailable
                 | Rejection::EntranceFull
                 | Rejection::Engine(_)
@@ -547,8 +548,11 @@ impl Subscriptions {
         if let Some(Err(error)) = grant.identity().map(|identity| bus.current().check(identity))
             && let Some(adapter) = pending.adapter.take()
         {
-            let rejection =
-                if let TokenError::Revoked(_) = error { Rejection::JwtRevoked } else { Rejection::JwtExpired };
+            let rejection = match error {
+                TokenError::Revoked(_) => Rejection::JwtRevoked,
+                TokenError::Banned(_) => Rejection::UserBanned,
+                _ => Rejection::JwtExpired,
+            };
             bus.notify(Tag { adapter, key }, Notification::Rejected(rejection));
         }
         Some(pending)

@@ -75,7 +75,11 @@ impl Reason {
                 ("WRS_MAX_CLIENTS_PER_ADDRESS is reached", StatusCode::TOO_MANY_REQUESTS)
             }
             Reason::Broker(
-                Rejection::Unavailable | Rejection::TokenEnded | Rejection::JwtExpired | Rejection::JwtRevoked,
+                Rejection::Unavailable
+                | Rejection::TokenEnded
+                | Rejection::JwtExpired
+                | Rejection::JwtRevoked
+                | Rejection::UserBanned,
             ) => ("the node or the channel is unavailable", StatusCode::SERVICE_UNAVAILABLE),
         }
     }
