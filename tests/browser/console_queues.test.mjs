@@ -445,14 +445,17 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     await change('Resume group acme', 'Resume');
     await soon(counts, ['1', '0', '3', '0', '0']);
 
+    const { lease } = (await manage(node, 'POST', `/channels/${queue}/leases?limit=7&for=1h`)).find(({ group }) => group === 'a');
+    await add('a');
     await page.getByLabel('Only this group').fill('a');
     await page.getByRole('button', { name: 'Cancel group a', exact: true }).click();
-    await soon(() => page.getByRole('dialog').locator('dd').allTextContents(), [queue, 'a', '1']);
+    await soon(() => page.getByRole('dialog').locator('dd').allTextContents(), [queue, 'a', '1, and 1 leased']);
     await add('a');
     await page.getByRole('button', { name: 'Cancel these tasks' }).click();
     await page.getByText('Cancelled 1 task.').waitFor();
+    await manage(node, 'POST', `/channels/${queue}/leases/${lease}/nack`);
     await page.getByRole('button', { name: 'Show all groups' }).click();
-    await soon(counts, ['7', '0', '3', '0', '0']);
+    await soon(counts, ['1', '0', '3', '6', '0']);
     await open(`refusals?channel=${queue}`);
     await soon(async () => /^group-full.*"acme"/.test(await cells('Refusals', 'Reason')), true);
   });
