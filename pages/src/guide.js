@@ -10,7 +10,7 @@ if (configured.http) {
 }
 
 // The other examples start a server on the reader's machine. If this server runs there too, they use its port instead of the default.
-const isLocal = location.protocol === 'http:' && ['127.0.0.1', 'localhost', '[::1]'].includes(location.hostname) && service.http === location.origin;
+const isLocal = location.protocol === 'http:' && ['127.0.0.1', 'localhost', '[::1]'].includes(location.hostname) && location.pathname === '/readme';
 const { port } = location;
 if (isLocal && port && port !== '8080') {
   for (const code of prose.querySelectorAll('.page:not(#changelog, #settings, #command-options) code')) {
