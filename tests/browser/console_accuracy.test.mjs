@@ -74,12 +74,13 @@ describe('the accuracy of the console', { skip: withoutChromium }, () => {
     return response;
   }
 
-  test('a bulk action applies to the filter that is shown, and states it with its count', { skip: withoutQueues }, async (t) => {
-    for (const group of ['customer-42', 'customer-42', 'a', 'b', 'c']) {
+  test('a bulk action applies to the filter that is shown, and only to the tasks that its dialog has counted', { skip: withoutQueues }, async (t) => {
+    async function addDeadLetter(group) {
       await publish('jobs:bulk', 'task', `?group=${group}`);
       const [{ lease }] = await manage(node, 'POST', '/channels/jobs:bulk/leases');
       await manage(node, 'POST', `/channels/jobs:bulk/leases/${lease}/nack?dead=true`);
     }
+    for (const group of ['customer-42', 'customer-42', 'a', 'b', 'c']) await addDeadLetter(group);
     const { page, dialog, press, confirm } = await openConsole(t, 'channel?id=jobs:bulk&state=dead');
     const scope = () => dialog.locator('dd').allTextContents();
     const filter = page.getByLabel('Only this group');
@@ -102,9 +103,25 @@ describe('the accuracy of the console', { skip: withoutChromium }, () => {
     assert.match(address, /group=customer-42$/);
     await press('Discard all dead letters of group customer-42');
     await soon(scope, ['jobs:bulk', 'customer-42', '2']);
+    await addDeadLetter('customer-42');
     await confirm('Discard');
     await page.getByText('Discarded 2 tasks.').waitFor();
-    assert.deepEqual((await manage(node, 'GET', '/channels/jobs:bulk/dead')).map(({ group }) => group), ['a', 'b', 'c']);
+    const groupsIn = async (state) => (await manage(node, 'GET', `/channels/jobs:bulk/tasks?state=${state}`)).map(({ group }) => group);
+    assert.deepEqual(await groupsIn('dead'), ['a', 'b', 'c', 'customer-42']);
+
+    await press('Show all groups');
+    await press('Retry all dead letters');
+    await soon(scope, ['jobs:bulk', 'all groups', '4']);
+    await addDeadLetter('late');
+    await confirm('Retry');
+    await page.getByText('Retried 4 tasks.').waitFor();
+    await page.getByRole('button', { name: /^Ready/ }).click();
+    await press('Cancel all ready tasks');
+    await soon(scope, ['jobs:bulk', 'all groups', '4']);
+    await publish('jobs:bulk', 'task', '?group=later');
+    await confirm('Cancel');
+    await page.getByText('Cancelled 4 tasks.').waitFor();
+    assert.deepEqual([await groupsIn('dead'), await groupsIn('ready')], [['late'], ['later']]);
   });
 
   test('a task whose response is lost is added once, and shows its due time', { skip: withoutQueues }, async (t) => {
@@ -164,10 +181,31 @@ describe('the accuracy of the console', { skip: withoutChromium }, () => {
     await dialog.getByText('The user is already banned forever.').waitFor();
   });
 
-  test('a list returns to the previous page when its last one becomes empty', async (t) => {
+  test('a user with a space at the end is not taken for the user without it', async (t) => {
+    await Promise.all([subscribe(t, 'room:spaces', 'pat '), subscribe(t, 'room:other', 'pat')]);
+    const { page, dialog, confirm, cells } = await openConsole(t, 'channel?id=room:spaces');
+    await page.getByRole('table', { name: 'Presence' }).getByRole('link').click();
+    await soon(() => cells('Connections', 'User'), ['"pat "']);
+    await page.getByLabel('Order').selectOption('unsent');
+    await soon(() => page.evaluate(() => /user=pat%20&.*sort=unsent/.test(location.hash)), true);
+    await page.getByRole('button', { name: /^Ban/ }).click();
+    await dialog.getByText('"pat "').waitFor();
+    await confirm('Ban');
+    await dialog.waitFor({ state: 'detached' });
+    assert.deepEqual((await manage(node, 'GET', '/revocations')).map(({ user }) => user).filter((user) => user.startsWith('pat')), ['pat ']);
+  });
+
+  test('a search finds bans on every page, and a list returns to the previous page when its last one becomes empty', async (t) => {
     await Promise.all(Array.from({ length: 50 }, (_, number) => manage(node, 'POST', '/revocations', `{"user":"user-${number}","ban":"1h"}`)));
     await manage(node, 'POST', '/revocations', '{"user":"zoe","ban":"1h"}');
     const { page, press, cells } = await openConsole(t, 'bans');
+    // The search then needs several pages.
+    await page.route('**/revocations?limit=1000*', (route) => route.continue({ url: route.request().url().replace('1000', '20') }));
+    for (const [text, users] of [['ZO', ['zoe']], ['r-4', ['user-4', ...Array.from({ length: 10 }, (_, n) => `user-4${n}`)]]]) {
+      await page.getByLabel('Search').fill(text);
+      await soon(() => cells('Bans', 'User'), users);
+    }
+    await page.getByLabel('Search').fill('');
     await press('Next');
     await page.getByText('Page 2').waitFor();
     for (const user of await cells('Bans', 'User')) await manage(node, 'DELETE', `/revocations?user=${user}`);
