@@ -30,6 +30,7 @@ pub(crate) struct TaskOptions {
     pub(crate) at: Option<String>,
     pub(crate) group: Option<String>,
     pub(crate) replaces: bool,
+    pub(crate) priority: i8,
 }
 
 /// The query parameter for a group of tasks.
@@ -39,14 +40,25 @@ pub(crate) fn group_parameter(group: &str) -> String {
 
 impl TaskOptions {
     pub(crate) fn is_empty(&self) -> bool {
-        self.delay.is_none() && self.at.is_none() && self.group.is_none()
+        self.delay.is_none() && self.at.is_none() && self.group.is_none() && self.priority == 0
     }
 
     fn parameters(&self) -> Vec<String> {
         let group = self.group.as_deref().map(group_parameter);
         let replace = self.replaces.then(|| "replace=true".to_owned());
         let at = self.at.as_deref().map(|at| format!("at={}", utf8_percent_encode(at, NON_ALPHANUMERIC)));
-        self.delay.iter().map(|delay| format!("delay={delay}")).chain(at).chain(group).chain(replace).collect()
+        let priority = (self.priority != 0).then(|| format!("priority={}", self.priority));
+        let delay = self.delay.as_ref().map(|delay| format!("delay={delay}"));
+        [delay, at, group, replace, priority].into_iter().flatten().collect()
+    }
+
+    /// Fails if an older node has ignored the priority. The receipt of a repeat describes the first request instead.
+    fn check_receipt(&self, receipt: &Response) -> Result<(), Failure> {
+        let has = |field| receipt_field(receipt, field).is_some();
+        if self.priority == 0 || has("priority") || has("repeated") {
+            return Ok(());
+        }
+        Err(Failure::refused("the task was added, but the node has ignored --priority, which needs wrs 0.12"))
     }
 }
 
@@ -98,7 +110,8 @@ pub(crate) async fn send(
             }
         }
         let response = poster.post_together(&gathered).await?;
-        if poster.key.is_some() && !has_cursor(&response) {
+        poster.task.check_receipt(&response)?;
+        if poster.key.is_some() && !receipt_field(&response, "cursor").is_some_and(|cursor| cursor.is_string()) {
             remark("warning: --key has no effect, because the channel stores no messages");
         }
         if receipts {
@@ -199,9 +212,8 @@ impl<'a> Poster<'a> {
     }
 }
 
-fn has_cursor(receipt: &Response) -> bool {
-    serde_json::from_slice::<Value>(&receipt.body)
-        .is_ok_and(|body| body.pointer("/data/cursor").is_some_and(Value::is_string))
+fn receipt_field(receipt: &Response, name: &str) -> Option<Value> {
+    serde_json::from_slice::<Value>(&receipt.body).ok()?.get_mut("data")?.get_mut(name).map(Value::take)
 }
 
 /// Fails unless the response confirms a request with this body. An `echo` channel responds with the body instead of a receipt.

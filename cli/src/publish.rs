@@ -8,6 +8,7 @@ use serde_json::Value;
 use smol::Timer;
 use wrs_core::config::Config;
 use wrs_core::unstable::pattern::{Pattern, To};
+use wrs_core::unstable::tasks::{PRIORITIES_ALLOWED, parse_priority};
 use wrs_core::unstable::time::parse_due;
 
 use crate::arguments::Arguments;
@@ -44,6 +45,7 @@ pub(crate) const GRAMMAR: Grammar = Grammar {
         flag("--at", "TIME", "work queues: when they are ready, as in 2027-01-31T12:00Z"),
         flag("--group", "NAME", "work queues: tasks of one group run in order"),
         flag("--replace", "", "work queues: replace the waiting task of --group"),
+        flag("--priority", "N", "work queues: from -100 to 100; a higher one starts first"),
         flag("--key", "KEY", "store one message only once if the command is repeated"),
         HTTP,
         flag("--json", "", "print each receipt (cursor, clients); implies --http"),
@@ -51,6 +53,12 @@ pub(crate) const GRAMMAR: Grammar = Grammar {
     positionals: 1..=usize::MAX,
     ..Grammar::PLAIN
 };
+
+/// Reads `--priority`, whose default is 0.
+fn priority(arguments: &Arguments) -> Result<i8, Failure> {
+    let parse = |text| parse_priority(text).ok_or_else(|| arguments.wrong("--priority", PRIORITIES_ALLOWED));
+    arguments.text("--priority").map_or(Ok(0), parse)
+}
 
 /// Publishes the messages from the arguments or standard input.
 pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(), Failure> {
@@ -68,6 +76,7 @@ pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(),
         at: arguments.text("--at").map(str::to_owned),
         group: arguments.text("--group").map(str::to_owned),
         replaces: arguments.has("--replace"),
+        priority: priority(&arguments)?,
     };
     if arguments.has("--at") && (task.at.is_none() || task.delay.is_some()) {
         // An unset variable in a script must not make the task run at once.
@@ -81,7 +90,7 @@ pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(),
     let key = idempotency_key(&arguments)?;
     // Other channels would ignore these flags, and publish the messages at once.
     if !task.is_empty() && node.is_work_queue(&channel).await == Some(false) {
-        let flag = ["--delay", "--at"].into_iter().find(|flag| arguments.has(flag)).unwrap_or("--group");
+        let flag = ["--delay", "--at", "--group"].into_iter().find(|flag| arguments.has(flag)).unwrap_or("--priority");
         return Err(Failure::refused(format!("{flag} requires a work queue, and {} is not one", channel.id)));
     }
     let joined = match arguments.has("--http") || receipts || !task.is_empty() || key.is_some() {

@@ -19,26 +19,27 @@ use crate::node::{Node, within};
 use crate::post::group_parameter;
 use crate::publish::DELAY_MS_MAX;
 use crate::response::Response;
-use crate::stderr::printable;
+use crate::stderr::{printable, remark};
 use crate::stdio::{Input, Output};
 
 /// The grammar of `tasks`.
 pub(crate) const GRAMMAR: Grammar = Grammar {
-    usage: "tasks list|pause|resume CHANNEL | show|run|cancel CHANNEL CURSOR",
+    usage: "tasks list|groups|pause|resume CHANNEL | show|run|cancel CHANNEL CURSOR",
     about: "Manages a work queue. list prints each task's cursor, state, attempts, group, error and data, and if it \
             is leased or finished its worker, times and result. show prints one as JSON. cancel deletes one, or with \
-            all as the CURSOR those in --state, and prints their number. run ends a delay. After pause, no task \
-            starts until resume. Requires the channel's own token, or for a name the API token.",
+            all as the CURSOR those in --state or --group, and prints their number. run ends a delay. After pause, \
+            no task starts until resume. groups prints the largest groups: name, tasks, ready, delayed, blocked, \
+            leased, dead, bytes, and full or paused. Requires the channel's own token, or for a name the API token.",
     flags: &[
         flag("--state", "STATE", "ready (default), delayed, leased, blocked, dead or finished"),
         flag("--finished", "", "show also finds a finished task, if its queue has keep"),
-        flag("--group", "NAME", "list, or cancel all, only in this group"),
+        flag("--group", "NAME", "only this group; not for a single task"),
         flag("--for", "TIME", "end the pause by itself after this time, such as 30s"),
-        flag("--limit", "N", "list at most N tasks"),
+        flag("--limit", "N", "list at most N tasks or groups"),
         flag("--json", "", "print JSON, one object per line"),
     ],
     positionals: 2..=4,
-    choices: "list|show|run|cancel|pause|resume",
+    choices: "list|groups|show|run|cancel|pause|resume",
     ..Grammar::PLAIN
 };
 
@@ -48,6 +49,7 @@ pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) const STEPS_TIMEOUT: Duration = Duration::from_secs(600);
 const PAGE_SIZE: u64 = 1_000;
 const STATES: [&str; 6] = ["ready", "delayed", "leased", "blocked", "dead", "finished"];
+const GROUP_COLUMNS: [&str; 8] = ["group", "tasks", "ready", "delayed", "blocked", "leased", "dead", "bytes"];
 /// The name of the column that is computed from `startedAt`.
 const RUNNING_TIME: &str = "running time";
 
@@ -73,23 +75,30 @@ pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(),
             return Err(Failure::usage("--finished applies only to tasks show; list takes --state finished"));
         }
         ("list", ..) => ("GET", format!("tasks?state={}&{group}", state.unwrap_or("ready")), STEPS_TIMEOUT),
-        _ if limit.is_some() => return Err(Failure::usage("--limit applies only to tasks list")),
+        ("groups", _, None) => {
+            let limit = limit.map_or_default(|limit| format!("limit={limit}"));
+            ("GET", format!("groups?{group}{limit}"), RESPONSE_TIMEOUT)
+        }
+        _ if limit.is_some() && action != "groups" => {
+            return Err(Failure::usage("--limit applies only to tasks list and tasks groups"));
+        }
         ("cancel", _, Some("finished")) => return Err(Failure::usage("finished tasks cannot be cancelled")),
         ("cancel", "all", Some(state)) => ("POST", format!("tasks/all/cancel?{group}state={state}"), STEPS_TIMEOUT),
-        ("cancel", "all", None) => return Err(Failure::usage("cancelling all tasks requires --state")),
-        ("show" | "run" | "cancel" | "pause" | "resume", _, Some(_)) => {
+        ("cancel", "all", None) if !group.is_empty() => ("POST", format!("tasks/all/cancel?{group}"), STEPS_TIMEOUT),
+        ("cancel", "all", None) => return Err(Failure::usage("cancelling all tasks requires --state or --group")),
+        ("groups" | "show" | "run" | "cancel" | "pause" | "resume", _, Some(_)) => {
             return Err(Failure::usage("--state applies only to list and to cancel all"));
         }
         ("show", cursor, _) if is_cursor => ("GET", format!("tasks/{cursor}"), RESPONSE_TIMEOUT),
         ("run" | "cancel", cursor, _) if is_cursor => ("POST", format!("tasks/{cursor}/{action}"), RESPONSE_TIMEOUT),
-        ("pause" | "resume", ..) if !group.is_empty() => {
-            return Err(Failure::usage("only a whole queue can be paused"));
+        ("pause" | "resume", ..) => {
+            let duration = pause.map_or_default(|pause| format!("for={}ms", pause.as_millis()));
+            ("POST", format!("{action}?{group}{duration}"), RESPONSE_TIMEOUT)
         }
-        ("pause", ..) if let Some(pause) = pause => {
-            ("POST", format!("pause?for={}ms", pause.as_millis()), RESPONSE_TIMEOUT)
+        _ => {
+            let expected = "expected tasks list|groups|pause|resume CHANNEL, or show|run|cancel CHANNEL CURSOR";
+            return Err(Failure::usage(expected));
         }
-        ("pause" | "resume", ..) => ("POST", action.clone(), RESPONSE_TIMEOUT),
-        _ => return Err(Failure::usage("expected tasks list|pause|resume CHANNEL, or show|run|cancel CHANNEL CURSOR")),
     };
     let (node, channel) = Channel::take(&mut arguments, &mut Input::new(), config).await?;
     arguments.done()?;
@@ -103,7 +112,7 @@ pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(),
         }
         return list(&node, &channel, &rest, limit.unwrap_or(u64::MAX), (!as_json).then_some(&columns[..])).await;
     }
-    let response = send(&node, &channel, method, &rest, timeout).await?;
+    let response = send(&node, &channel, method, rest.trim_end_matches(['?', '&']), timeout).await?;
     let may_have_record =
         action == "show" && response.status == 404 && response.is_of_node() && !arguments.has("--finished");
     let body = response.success().map_err(|failure| match failure {
@@ -112,7 +121,18 @@ pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(),
         }
         failure => failure,
     })?;
-    let Some(data) = body.get("data").filter(|_| pause.is_none()) else { return Ok(()) };
+    let Some(data) = body.get("data") else { return Ok(()) };
+    match action.as_str() {
+        "groups" => return print_groups(data, as_json).await,
+        "pause" if pause.is_some() && data.get("paused") == Some(&Value::Bool(true)) => {
+            if data.get("pausedUntil").is_none_or(Value::is_null) {
+                remark("an earlier pause has no end, so this one lasts until tasks resume");
+            }
+            return Ok(());
+        }
+        "pause" | "resume" => return Ok(()),
+        _ => {}
+    }
     let mut output = Output::new();
     output
         .foreign_line(&if as_json || action == "show" {
@@ -124,6 +144,23 @@ pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(),
     output.flush().await
 }
 
+async fn print_groups(data: &Value, as_json: bool) -> Result<(), Failure> {
+    if data.get("complete") == Some(&Value::Bool(false)) {
+        remark("the stored tasks are still being counted, so these numbers are too low");
+    }
+    let mut output = Output::new();
+    for group in data.get("groups").and_then(Value::as_array).into_iter().flatten() {
+        output.foreign_line(&if as_json { json_line(group) } else { group_row(group) }).await?;
+    }
+    output.flush().await
+}
+
+fn group_row(group: &Value) -> String {
+    let states: Vec<_> = ["full", "paused"].into_iter().filter(|state| group.get(state) == Some(&Value::Bool(true))).collect();
+    let states = if states.is_empty() { "-".to_owned() } else { states.join(",") };
+    format!("{}\t{states}", GROUP_COLUMNS.map(|column| field_text(group, column)).join("\t"))
+}
+
 /// Returns the parameter for `--group` and an ampersand, or nothing without the flag.
 pub(crate) fn group_filter(arguments: &Arguments, cursor: Option<&str>) -> Result<String, Failure> {
     match arguments.text("--group") {
@@ -132,7 +169,7 @@ pub(crate) fn group_filter(arguments: &Arguments, cursor: Option<&str>) -> Resul
         None => Ok(String::new()),
         Some(_) if arguments.all("--group").len() > 1 => Err(Failure::usage("--group takes one group at a time")),
         Some(_) if cursor.is_some_and(|cursor| cursor != "all") => {
-            Err(Failure::usage("--group applies only to list, and with all as the CURSOR"))
+            Err(Failure::usage("--group does not apply to a single task; use all as the CURSOR"))
         }
         Some(group) => Ok(group_parameter(group) + "&"),
     }

@@ -296,6 +296,10 @@ fn put_failure_fields(body: &mut BytesMut, problem: &Problem, has_detail: bool) 
         Some(code) => put_json_text(body, code.as_str()),
         None => body.extend_from_slice(b"null"),
     }
+    if let Some(group) = &problem.group {
+        body.extend_from_slice(br#","group":"#);
+        put_json_text(body, group);
+    }
     if let Some((_, seconds)) = problem.fields.iter().find(|(name, _)| *name == "Retry-After") {
         body.extend_from_slice(br#","retryAfter":"#);
         body.extend_from_slice(seconds.as_bytes());

@@ -1,6 +1,7 @@
 //! The error for a refused request, and its response in the format of RFC 9457.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use bytes::BytesMut;
 use http::StatusCode;
@@ -44,6 +45,8 @@ pub struct Problem {
     pub(crate) fields: Vec<Field>,
     /// The machine-readable error code, where the status is not specific enough.
     pub(crate) code: Option<ErrorCode>,
+    /// The group of tasks that is full.
+    pub(crate) group: Option<Arc<str>>,
     pub(crate) reason: Reason,
     /// Whether the detail was built from fixed texts, so that it can be logged whatever the status.
     pub(crate) is_detail_fixed: bool,
@@ -70,6 +73,7 @@ impl Problem {
             detail: detail.into(),
             fields: Vec::new(),
             code: None,
+            group: None,
             reason,
             is_detail_fixed: false,
             is_first_sentence_fixed: false,
@@ -108,6 +112,13 @@ impl Problem {
     #[must_use]
     pub(crate) fn partly_public(self) -> Self {
         Problem { is_first_sentence_fixed: true, ..self }
+    }
+
+    /// Names the group of a `group-full` in a field, and in the detail, which the list of refusals shows.
+    #[must_use]
+    pub(crate) fn in_group(self, group: Arc<str>) -> Self {
+        let detail = self.detail.replacen("The group", &format!("The group {group:?}"), 1).into();
+        Problem { detail, group: Some(group), ..self }
     }
 
     /// Adds a response header.
@@ -301,6 +312,10 @@ impl Problem {
         if let Some(code) = code {
             body.extend_from_slice(b",\"code\":");
             put_json_text(&mut body, code);
+        }
+        if let Some(group) = &self.group {
+            body.extend_from_slice(b",\"group\":");
+            put_json_text(&mut body, group);
         }
         body.extend_from_slice(b"}");
         // A cache may store a 404 or a 410 unless the response forbids that.

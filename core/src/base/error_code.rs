@@ -161,7 +161,10 @@ error_codes! {
         QueueFull = "queue-full", [503],
             "The queue has reached its `size` or `bytes`. Workers can continue.";
         GroupFull = "group-full", [429],
-            "The task's group has reached the queue's [`groupSize`](groups.md). Other groups are unaffected.";
+            "The task's group has reached the queue's [`groupSize`](groups.md), or holds more bytes than the queue has \
+             left. The field `group` names it. Other groups are unaffected.";
+        TooManyPausedGroups = "too-many-paused-groups", [429],
+            "The queue has 10,000 paused [groups](groups.md). Resume some, or pause the whole queue.";
         NoSchedule = "no-schedule", [404],
             "No [schedule](schedules.md) has this name.";
         ScheduleInFile = "schedule-in-file", [409],

@@ -286,7 +286,7 @@ impl StorageError {
                 "the queue has reached its \"size\" or \"bytes\", which dead letters count towards; nothing was added"
             }
             StorageError::Refused(Refusal::TaskGroupFull) => {
-                "the group has reached the queue's \"groupSize\", which dead letters count towards; nothing was added"
+                "the group has reached the queue's \"groupSize\" or its share of \"bytes\", which dead letters count towards; nothing was added"
             }
             StorageError::Refused(Refusal::ScheduleName) => {
                 "the name or the group of a schedule requires the API token, or the queue's own token"

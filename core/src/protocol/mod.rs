@@ -381,7 +381,10 @@ impl Adapters {
             }
             BrokerEvent::Queue(channel, event) => self.queues.on_event(io, channel, event),
             BrokerEvent::Unthrottled(conn) => resume(io, conn),
-            BrokerEvent::MessageRefused(conn, refusal) => io.record_refusal(conn, None, &refusal.into()),
+            BrokerEvent::MessageRefused(conn, refusal) => {
+                let problem = request::publish_problem(io.broker, io.broker.identity_of(conn), None, refusal);
+                io.record_refusal(conn, None, &problem);
+            }
             BrokerEvent::UserLimit(conn) => self.close(io, conn, CloseCode::TOO_SLOW, refusals::USER_LIMIT),
             BrokerEvent::Gap(conn) => self.close(io, conn, CloseCode::TOO_SLOW, MESSAGES_MISSED),
             BrokerEvent::StreamEnded { conn, subscriber, end } => io.spawn(Task::EndStream(conn, subscriber, end)),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::adapter::{Adapter, NodeEvent};
 use super::checked_publish::{Publish, Target, Via, check_user, published_meta};
 use super::io::Io;
-use super::request::{HttpRequest, authorize, channel, refuse_queue};
+use super::request::{HttpRequest, authorize, channel, publish_problem, refuse_queue};
 use crate::api::message_key::KeyParameters;
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
@@ -220,6 +220,12 @@ impl Publishers {
         }
     }
 
+    fn refuse(&mut self, io: &mut Io, key: Key, refusal: PublishError) {
+        let Some(Pending { publisher, task, .. }) = self.pending.get(&key) else { return };
+        let problem = publish_problem(io.broker, publisher.grant.identity(), task.as_deref(), refusal);
+        self.complete(io, key, |_| Err(problem));
+    }
+
     /// The node was evicted. Delayed requests get 503, but other nodes may have stored or delivered these.
     fn give_up_sent(&mut self, io: &mut Io) {
         let is_sent = |pending: &Pending| match pending.stage {
@@ -272,7 +278,7 @@ impl Adapter for Publishers {
     fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
         match notification {
             Notification::Published { cursor, clients } => self.send_receipt(io, key, cursor, clients),
-            Notification::Refused(refusal) => self.complete(io, key, |_| Err(refusal.into())),
+            Notification::Refused(refusal) => self.refuse(io, key, refusal),
             Notification::Messages(batch) => self.add_replies(io, key, &batch),
             other => debug_assert!(false, "{other:?} is not for a publisher"),
         }

@@ -1,6 +1,7 @@
 //! An HTTP request as adapters see it, the checks that they share, and common errors.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::StatusCode;
@@ -14,11 +15,13 @@ use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::auth::admission::Credentials;
 use crate::auth::grant::{Grant, Intent};
+use crate::auth::identity::Identity;
 use crate::base::cursor::Since;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::name::has_escape;
 use crate::base::time::Time;
+use crate::base::versions::GROUP_CONTROLS_SINCE;
 use crate::broker::Broker;
 use crate::broker::bus::interface::Subscribe;
 use crate::codec::handshake;
@@ -26,6 +29,8 @@ use crate::codec::handshake::Upgrade;
 use crate::codec::http::{FieldName, Fields, Query, RequestHead, ascii};
 use crate::context::Cx;
 use crate::model::channel::Channel;
+use crate::model::refusal::PublishError;
+use crate::model::task_options::TaskOptions;
 use crate::settings::{Config, Secret};
 use crate::transport::http1::StreamId;
 use crate::users::Principal;
@@ -207,6 +212,25 @@ pub(super) fn require_manager(grant: &Grant, what: &str) -> Result<(), Problem> 
 pub(super) fn needs_upgrade() -> Problem {
     let detail = "A node runs an older version that does not support this. Retry after all of them have been upgraded.";
     Problem::unavailable(detail, RETRY_AFTER)
+}
+
+/// Refuses a feature of [`GROUP_CONTROLS_SINCE`] until all nodes are upgraded.
+pub(super) fn require_group_controls(broker: &Broker) -> Result<(), Problem> {
+    if broker.members().all_support(GROUP_CONTROLS_SINCE) { Ok(()) } else { Err(needs_upgrade()) }
+}
+
+/// The error for a refused publish. `group-full` names the group: that of the task, or else that of the publisher's user.
+#[cold]
+pub(super) fn publish_problem(broker: &Broker, user: Option<&Arc<Identity>>, task: Option<&TaskOptions>, error: PublishError) -> Problem {
+    let problem = Problem::from(error);
+    if problem.code != Some(ErrorCode::GroupFull) {
+        return problem;
+    }
+    let of_user = || Some(broker.group_of_user(user?.user()).into());
+    match task.and_then(|task| task.group.clone()).or_else(of_user) {
+        Some(group) => problem.in_group(group),
+        None => problem,
+    }
 }
 
 /// Refuses a valid name with an escape, unless `WRS_ESCAPES` is on.

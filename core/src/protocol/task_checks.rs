@@ -4,12 +4,13 @@ use ::http::Method;
 use wrs_storage::protocol::Wait;
 
 use super::io::Io;
-use super::request::{check_due_time, check_group_escapes, is_queue, require_manager};
+use super::request::{check_due_time, check_group_escapes, is_queue, require_group_controls, require_manager};
 use crate::api;
-use crate::api::problem::Problem;
+use crate::api::problem::{Problem, malformed};
 use crate::auth::grant::Grant;
 use crate::base::name::{ChannelRef, escape, is_spelling_of};
 use crate::broker::Broker;
+use crate::model::channel::Channel;
 use crate::model::task_options::TaskOptions;
 
 /// Checks the options of a message for an existing channel.
@@ -20,7 +21,7 @@ pub(super) fn check_options(
     has_api_token: &dyn Fn() -> bool,
 ) -> Result<(), Problem> {
     // This pattern names every field, so that a new option does not compile without a decision about its check.
-    let TaskOptions { wait, group, replaces, trace: _ } = task;
+    let TaskOptions { wait, group, replaces, priority, trace: _ } = task;
     if *replaces && group.is_none() {
         return Err(api::queue::replace_needs_group());
     }
@@ -30,6 +31,9 @@ pub(super) fn check_options(
     check_wait(io.broker, grant, *wait)?;
     if let Some(group) = group {
         check_group(io.broker, grant, group)?;
+    }
+    if *priority != 0 {
+        check_priority(io.broker, grant, group.is_some())?;
     }
     if *replaces { check_replace(io, grant, has_api_token) } else { Ok(()) }
 }
@@ -61,6 +65,24 @@ fn check_wait(broker: &Broker, grant: &Grant, wait: Wait) -> Result<(), Problem>
         Wait::Until(time) => check_due_time(broker, time),
         Wait::For(_) => Ok(()),
     }
+}
+
+/// With `priority`, a user could overtake the tasks of all others.
+fn check_priority(broker: &Broker, grant: &Grant, has_group: bool) -> Result<(), Problem> {
+    if grant.is_by_rights() {
+        return Err(Problem::forbidden(
+            "A task from a user or an anonymous client may have no \"priority\". Remove it, or let your backend add the task with the \
+             API token or a token of the queue.",
+        ));
+    }
+    let is_ordered = |queue: &Channel| queue.queue_features().is_some_and(|features| !features.is_unordered);
+    if has_group && broker.catalogue().is(grant.channel(), is_ordered) {
+        return Err(malformed(
+            "The options \"priority\" and \"group\" exclude each other in this queue, because the tasks of a group run in order. \
+             Remove one, or use a queue with \"ordered\":false.",
+        ));
+    }
+    require_group_controls(broker)
 }
 
 /// A task that keeps failing blocks its group, so a user gets only their own, and never that of a schedule.

@@ -153,6 +153,10 @@ pub mod settings {
     };
 }
 
+pub mod tasks {
+    pub use crate::model::task_options::{PRIORITIES_ALLOWED, parse_priority};
+}
+
 pub mod time {
     pub use crate::base::time::{earlier, parse_due, rfc_3339};
 }

@@ -49,7 +49,7 @@ impl Reference {
             };
             let wanted = match option.kind {
                 Kind::Switch => "boolean",
-                Kind::Count(_) => "integer",
+                Kind::Count(_) | Kind::Priority => "integer",
                 Kind::Text | Kind::Duration(_) | Kind::Wait(_) | Kind::Time | Kind::Group | Kind::Position => "string",
                 Kind::Object(table) => {
                     self.compare(&format!("{name} of {subject}"), &[table], &self.fields(schema), faults);

@@ -49,6 +49,8 @@ pub enum Kind {
     Time,
     /// The group of a task.
     Group,
+    /// The priority of a task, which may be negative.
+    Priority,
     /// Where a subscriber starts. Messages are lost if it is ignored.
     Position,
     /// An object with fields of its own.

@@ -180,21 +180,24 @@ pub(crate) const COMMAND: Table = Table::of(&[
 // The management of queues.
 
 pub(crate) const NO_OPTIONS: Table = Table::of(&[API_TOKEN]).hinting(&[ONLY_NACK, ONLY_LEASE, ONLY_EXTEND]);
-/// A resume, or the cancel, retry or discard of one task.
+/// The cancel, retry or discard of one task.
 pub(crate) const NO_FILTERS: Table = NO_OPTIONS.destructive();
 pub(crate) const PAUSE: Table = Table {
     hints: &[("delay duration timeout ttl seconds at until", Use("for")), ONLY_LEASE],
-    ..Table::of(&[(Either, &[opt::PAUSE_FOR]), API_TOKEN]).destructive()
+    ..Table::of(&[(Either, &[opt::PAUSE_FOR, opt::ONE_GROUP]), API_TOKEN]).destructive()
 };
+pub(crate) const RESUME: Table = Table { parts: &[(Either, &[opt::ONE_GROUP]), API_TOKEN], ..NO_FILTERS };
+pub(crate) const GROUP_LIST: Table =
+    Table::of(&[(Query, &[opt::ONE_GROUP, opt::GROUP_LIMIT])]).hinting(&[("name", Use("group"))]);
 pub(crate) const ONE_TASK: Table = Table::of(&[(Query, &[opt::FINISHED])]).hinting(&[("state", Use("finished"))]);
 pub(crate) const TASK_LIST: Table = Table {
     hints: &[("status", Use("state")), ("finished", Say("Use state=finished."))],
     ..Table::of(&[(Query, &[opt::STATE, opt::GROUP_FILTER, opt::AFTER, opt::TASK_LIMIT])])
 };
 pub(crate) const DEAD_LIST: Table = Table::of(&[(Query, &[opt::GROUP_FILTER, opt::AFTER, opt::TASK_LIMIT])]).lenient();
-pub(crate) const CANCEL_ALL: Table = Table { parts: &[(Either, &[opt::STATE, opt::GROUP_FILTER])], ..RESET };
+pub(crate) const CANCEL_ALL: Table = Table { parts: &[(Either, &[opt::STATE, opt::GROUP_FILTER, opt::AS_OF])], ..RESET };
 /// The retry or discard of all dead letters.
-pub(crate) const ALL_DEAD: Table = Table { parts: &[(Either, &[opt::GROUP_FILTER])], ..RESET };
+pub(crate) const ALL_DEAD: Table = Table { parts: &[(Either, &[opt::GROUP_FILTER, opt::AS_OF])], ..RESET };
 pub(crate) const SCHEDULE_LIST: Table = Table::of(&[(Query, &[opt::TASK_LIMIT, opt::AFTER])]);
 /// The body is read like a schedule in the configuration file.
 pub(crate) const SCHEDULE: Table =
@@ -267,7 +270,7 @@ pub(crate) const NEW_CHANNEL: Table = Table {
     ],
     is_from_response: |name, value| match name {
         "presence" | "presenceState" => value == "false",
-        _ => ["id", "name", "clients", "paused", "pausedUntil"].contains(&name),
+        _ => ["id", "name", "clients", "paused", "pausedUntil", "asOf"].contains(&name),
     },
     ..Table::of(&[(Body, UNNAMED_SETTINGS), (Body, &[FEED]), API_TOKEN])
 };
@@ -361,7 +364,7 @@ mod tests {
     #[test]
     fn hints_name_known_options() {
         let publishing = [PUBLISH, REQUEST, BATCH, BATCH_ENTRY, OPERATION, SUBSCRIBE_OPERATION, POLL, STREAM, SOCKET];
-        let queues = [LEASE, NACK, EXTEND, RELEASE, PAUSE, ONE_TASK, TASK_LIST];
+        let queues = [LEASE, NACK, EXTEND, RELEASE, PAUSE, ONE_TASK, TASK_LIST, GROUP_LIST];
         let others = [HISTORY, QUEUE, FEED_TABLE, NEW_CHANNEL, NEW_TOKEN, NEW_WEBHOOK, REPLAY, REVOCATION];
         for table in publishing.iter().chain(&queues).chain(&others) {
             for (_, advice) in table.hints {

@@ -12,7 +12,7 @@ use crate::api::problem::{Problem, malformed};
 use crate::base::name::NAME_BYTES_MAX;
 use crate::base::text;
 use crate::codec::members;
-use crate::model::task_options::TaskOptions;
+use crate::model::task_options::{PRIORITIES_ALLOWED, TaskOptions, parse_priority};
 
 /// The longest delay or pause.
 pub(crate) const DELAY_MS_MAX: u64 = 366 * 86_400_000;
@@ -24,8 +24,9 @@ pub(crate) const DELAY: Opt = Opt::new(
 pub(crate) const AT: Opt = Opt::new("at", Kind::Time).needing_value();
 const GROUP: Opt = Opt::new("group", Kind::Group).needing_value();
 const REPLACE: Opt = Opt::new("replace", Kind::Switch);
+const PRIORITY: Opt = Opt::new("priority", Kind::Priority);
 
-pub(super) const TASK: &[Opt] = &[DELAY, AT, GROUP, REPLACE];
+pub(super) const TASK: &[Opt] = &[DELAY, AT, GROUP, REPLACE, PRIORITY];
 
 /// The names of `delay` and `at` in other task queues. If they were ignored, the task would run at once.
 pub(super) const OTHER_DELAY: Hint = ("countdown", Advice::Use("delay"));
@@ -50,8 +51,13 @@ fn read_given_task(given: &Given, wait: Wait) -> Result<TaskOptions, Problem> {
             None => given.get(&GROUP).text()?.as_deref().map(Arc::from),
         },
         replaces: given.get(&REPLACE).is_on()?,
+        priority: read_priority(given)?,
         trace: None,
     })
+}
+
+fn read_priority(given: &Given) -> Result<i8, Problem> {
+    Ok(given.get(&PRIORITY).parse(PRIORITIES_ALLOWED, parse_priority)?.unwrap_or(0))
 }
 
 /// Reads `delay` or `at`.
@@ -76,6 +82,7 @@ pub(crate) fn refuse_task_parameters(given: &Given) -> Result<(), Problem> {
     let is_set = |option: &&'static Opt| match (given.get(option), option.kind) {
         (value, Kind::Switch) => value.is_on() != Ok(false),
         (value, Kind::Count(_) | Kind::Duration(_)) => !matches!(value.number(), Ok(None | Some(0))),
+        (_, Kind::Priority) => read_priority(given) != Ok(0),
         (value, _) => !value.text().is_ok_and(|given| given.is_none_or(|given| text::value(&given).is_empty())),
     };
     match given.may_have(TASK).then(|| TASK.iter().find(is_set)).flatten() {

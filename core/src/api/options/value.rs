@@ -70,6 +70,13 @@ pub(crate) struct Value<'r> {
     pub(super) field: Option<Written<'r>>,
 }
 
+/// See [`Value::switch_or`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum SwitchOrWord {
+    Switch(bool),
+    Word,
+}
+
 impl Opt {
     /// Looks up one parameter, for a parser that serves several routes or needs no other option.
     pub(crate) fn in_query<'r>(&'static self, query: Query<'r>) -> Value<'r> {
@@ -157,6 +164,15 @@ impl<'r> Value<'r> {
         self.read(|written, text| match text::value(&text) {
             "" if written.is_parameter() => Ok(true),
             text => text::switch(text).ok_or_else(|| self.invalid(written, "true or false")),
+        })
+    }
+
+    /// Reads a boolean that may also be a `word`. `allowed` describes the valid values for the error.
+    pub(crate) fn switch_or(self, word: &str, allowed: &str) -> Result<Option<SwitchOrWord>, Problem> {
+        self.read(|written, text| match text::value(&text) {
+            "" if written.is_parameter() => Ok(SwitchOrWord::Switch(true)),
+            text if text::is_same_name(word, text) => Ok(SwitchOrWord::Word),
+            text => text::switch(text).map(SwitchOrWord::Switch).ok_or_else(|| self.invalid(written, allowed)),
         })
     }
 

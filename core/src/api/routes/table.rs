@@ -77,6 +77,9 @@ pub(crate) static TABLE: &[Row] = &[
     row(Post, "/channels/{id}/tasks/{cursor}/cancel", Lease, |p| p.queue(QueueAction::Cancel(p.second())))
         .guard(Performs(Post, "/channels/{id}/dead/{second}/discard"))
         .unmetered(),
+    row(Get, "/channels/{id}/groups", Lease, |p| p.queue(QueueAction::ListGroups))
+        .guard(Performs(Get, "/channels/{id}/dead"))
+        .unmetered(),
     row(Get, "/channels/{id}/dead", Lease, |p| p.queue(QueueAction::ListDead)).unmetered(),
     row(Post, "/channels/{id}/dead/{cursor}/retry", Lease, |p| p.queue(QueueAction::Retry(p.second()))).unmetered(),
     row(Post, "/channels/{id}/dead/{cursor}/discard", Lease, |p| p.queue(QueueAction::Discard(p.second()))).unmetered(),

@@ -27,6 +27,11 @@ impl Broker {
         self.shared.common.check_escapes()
     }
 
+    /// The group that a user's tasks count towards if they have none.
+    pub(crate) fn group_of_user(&self, user: &str) -> String {
+        self.shared.common.group_of_user(user)
+    }
+
     /// After `Access::Create`: whether a publish succeeds without creating the channel, because it has no subscribers and
     /// no history. Then call [`Broker::publish_absent`].
     pub(crate) fn can_publish_without_channel(&self, name: &ChannelName) -> bool {

@@ -229,6 +229,11 @@ impl Common {
         if self.allows_escapes { Ok(()) } else { Err(CreateError::EscapesDisabled) }
     }
 
+    /// The group of tasks that stands for a user. Without escapes, the application can only use the id itself as the group.
+    pub(super) fn group_of_user(&self, user: &str) -> String {
+        if self.allows_escapes { crate::base::name::escape(user).to_string() } else { user.to_owned() }
+    }
+
     pub(super) fn allow_ephemeral(&mut self) {
         self.allows_ephemeral = true;
     }

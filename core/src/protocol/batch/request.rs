@@ -34,7 +34,7 @@ use crate::protocol::checked_publish::{Publish, Target, Via};
 use crate::protocol::io::Io;
 use crate::protocol::joining::{self, Joiner};
 use crate::protocol::refusal_state::Caller;
-use crate::protocol::request::{channel, not_serving};
+use crate::protocol::request::{channel, not_serving, publish_problem};
 use crate::users::{Access, NOTHING, Principal};
 
 /// The work of a delivery to one subscriber, in bytes copied.
@@ -347,7 +347,13 @@ impl Batch {
                 self.split(io, append);
             }
             Notification::Refused(refusal) => {
-                append.pairs().for_each(|pair| self.settle(io, pair, Err(refusal.into())))
+                let problem = match self.states.get(append.first).zip(self.request.pair(append.first)) {
+                    Some((State::Sent(publisher), (_, entry))) => {
+                        publish_problem(io.broker, publisher.grant.identity(), entry.message.options.task.as_deref(), refusal)
+                    }
+                    _ => refusal.into(),
+                };
+                append.pairs().for_each(|pair| self.settle(io, pair, Err(problem.clone())))
             }
             // A job returns to a publisher only if it is in the queue, and a batch sends no requests that could get replies.
             other => debug_assert!(false, "{other:?} is not the result of {append:?}"),

@@ -69,6 +69,8 @@ pub(super) struct Failure<'a> {
     message: &'a str,
     #[serde(rename = "retryAfter", skip_serializing_if = "Option::is_none")]
     retry_after: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group: Option<&'a str>,
 }
 
 impl<'a> Failure<'a> {
@@ -77,7 +79,7 @@ impl<'a> Failure<'a> {
         let code = problem.code.unwrap_or(default_code(problem.status));
         let retry_after = problem.fields.iter().find(|(name, _)| *name == "Retry-After");
         let retry_after = retry_after.and_then(|(_, seconds)| seconds.parse().ok());
-        Failure { status, code, message: &problem.detail, retry_after }
+        Failure { status, code, message: &problem.detail, retry_after, group: problem.group.as_deref() }
     }
 
     pub(super) fn code(&self) -> &str {

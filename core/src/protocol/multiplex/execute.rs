@@ -24,7 +24,7 @@ use crate::broker::channels::open::Opener;
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::protocol::io::Io;
 use crate::protocol::joining;
-use crate::protocol::request::{not_serving, shutting_down};
+use crate::protocol::request::{not_serving, publish_problem, shutting_down};
 use crate::protocol::tasks::Task;
 use crate::users::Access;
 
@@ -243,8 +243,9 @@ impl Session<'_, '_> {
                 self.publish_singly(operations)
             }
             (Stage::Publishing { reply, .. }, Notification::Messages(batch)) => self.send_reply(&reply, &batch),
-            (Stage::Publishing { reply, channel, .. }, Notification::Refused(refusal)) => {
-                self.fail_on(&reply, &channel, refusal.into());
+            (Stage::Publishing { reply, channel, publisher, task, .. }, Notification::Refused(refusal)) => {
+                let problem = publish_problem(self.io.broker, publisher.grant.identity(), task.as_deref(), refusal);
+                self.fail_on(&reply, &channel, problem);
             }
             (Stage::Keys(id, token, may_wait), Notification::VerifyToken) => self.set_token(id, token, may_wait),
             (stage, Notification::BackendResponded(backend_responses)) => {

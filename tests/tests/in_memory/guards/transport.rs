@@ -113,6 +113,7 @@ const OTHER_ROUTES: &[&str] = &[
     "/channels/{id}/tasks/{cursor}/run",
     "/channels/{id}/pause",
     "/channels/{id}/resume",
+    "/channels/{id}/groups",
     "/schedules",
     "/schedules/{name}",
     "/cluster",

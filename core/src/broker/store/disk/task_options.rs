@@ -9,7 +9,6 @@ use wrs_storage::protocol::{
 
 use super::operations::{self, identity};
 use crate::base::id::ChannelId;
-use crate::base::name::escape;
 use crate::broker::bus::Bus;
 use crate::broker::history::request::BatchTasks;
 use crate::codec::frame;
@@ -20,8 +19,7 @@ fn owner(bus: &Bus, queue: ChannelId, frames: &[u8]) -> Option<String> {
     bus.catalogue.channel(queue)?.queue_features()?.group_size?;
     let ([user, ..], ..) = frame::annotated(frames).next()?;
     let user = str::from_utf8(user).ok().filter(|user| !user.is_empty())?;
-    // Without escapes, the application can only use the id itself as the group.
-    Some(if bus.check_escapes().is_ok() { escape(user).to_string() } else { user.to_owned() })
+    Some(bus.common.group_of_user(user))
 }
 
 /// Returns the schedules whose runs the tasks could be taken for, by their names or their groups.
