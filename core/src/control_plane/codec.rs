@@ -12,7 +12,7 @@ use super::storage_codec;
 use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{Permissions, ScopedToken, ScopedTokenId};
 use crate::base::id::{ChannelId, NodeSession};
-use crate::base::versions::COPYING_SINCE;
+use crate::base::versions::{COPYING_SINCE, GROUP_CONTROLS_SINCE};
 use crate::model::catalogue::{Command, CreationLimits, Removal};
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
@@ -104,9 +104,12 @@ impl Logged {
             Command::Storage(StorageCommand::Version11Used) => 11,
             Command::Storage(StorageCommand::Version12Used) => 12,
             Command::Storage(StorageCommand::Format7Used) => FORMAT_7_SINCE,
+            Command::Storage(StorageCommand::Format8Used) => GROUP_CONTROLS_SINCE,
             Command::Storage(StorageCommand::Found(_) | StorageCommand::Purged(_)) => STORAGE_SINCE,
-            Command::Storage(StorageCommand::Replace(StorageState { founding: _, tombstones: _, has_format_7 })) => {
-                if *has_format_7 {
+            Command::Storage(StorageCommand::Replace(StorageState { founding: _, tombstones: _, has_format_7, has_format_8 })) => {
+                if *has_format_8 {
+                    GROUP_CONTROLS_SINCE
+                } else if *has_format_7 {
                     FORMAT_7_SINCE
                 } else {
                     STORAGE_SINCE
@@ -327,7 +330,7 @@ fn read_command(reader: &mut Reader, version: u8) -> Option<Command> {
             Command::RevokeUser { user, revocation, at: reader.u64()? }
         }
         LIFT_REVOCATION => Command::LiftRevocation { user: read_user(reader)? },
-        kind @ storage_codec::FOUND..=storage_codec::FORMAT_7_USED => {
+        kind @ storage_codec::FOUND..=storage_codec::FORMAT_8_USED => {
             Command::Storage(storage_codec::read_command(kind, reader)?)
         }
         JOIN => Command::Node(NodeChange::Join { node: reader.node()?, member: reader.member()? }),

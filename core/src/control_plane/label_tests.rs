@@ -56,8 +56,9 @@ fn every_kind_of_record_raises_the_label() {
         id: HookId(1),
         change: HookChange::Create(Box::new(Hook { options, ..Hook::for_tests() })),
     };
-    let storage = |has_format_7| {
-        let state = StorageState { founding: None, tombstones: [7].into_iter().collect(), has_format_7 };
+    let storage = |format: u8| {
+        let (has_format_7, has_format_8) = (format >= 7, format >= 8);
+        let state = StorageState { founding: None, tombstones: [7].into_iter().collect(), has_format_7, has_format_8 };
         Command::Storage(StorageCommand::Replace(state))
     };
     for (command, version) in [
@@ -66,8 +67,9 @@ fn every_kind_of_record_raises_the_label() {
             Command::RevokeUser { user: Arc::from("ada"), revocation: Revocation { not_before: 5, expires: 8 }, at: 0 },
             5,
         ),
-        (storage(false), 6),
-        (storage(true), FORMAT_7_SINCE),
+        (storage(6), 6),
+        (storage(7), FORMAT_7_SINCE),
+        (storage(8), crate::base::versions::GROUP_CONTROLS_SINCE),
         (Command::create(id(2), escaped()), ESCAPES_SINCE),
     ] {
         let catalogue = catalogue_after([Command::create(channel, with_history()), command.clone()]);

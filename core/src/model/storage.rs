@@ -34,6 +34,8 @@ pub(crate) enum StorageCommand {
     Version12Used,
     /// The partition has storage format 7. This keeps out the nodes that cannot read it.
     Format7Used,
+    /// The same for storage format 8.
+    Format8Used,
     /// Replaces the state with a snapshot's. It is never in the log.
     Replace(StorageState),
 }
@@ -46,6 +48,7 @@ pub(crate) struct StorageState {
     pub(crate) tombstones: SharedSet<u64>,
     /// Whether the partition has storage format 7, and so may have stored schedules.
     pub(crate) has_format_7: bool,
+    pub(crate) has_format_8: bool,
 }
 
 impl StorageState {
@@ -72,6 +75,7 @@ impl StorageState {
             | StorageCommand::Version11Used
             | StorageCommand::Version12Used => {}
             StorageCommand::Format7Used => self.has_format_7 = true,
+            StorageCommand::Format8Used => self.has_format_8 = true,
             StorageCommand::Purged(keys) => {
                 for key in keys {
                     self.tombstones.remove(key);

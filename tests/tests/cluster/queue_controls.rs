@@ -84,6 +84,26 @@ fn workers_get_the_whole_rate_load_test() {
 
 #[test]
 #[ignore = "long: scripts/test-long"]
+fn a_priority_gets_the_next_free_place_of_its_group_ahead_of_fifty_thousand_tasks() {
+    scenario(|runtime| {
+        let (_dirs, cluster) = with_disks(runtime, "controls-priority", 3, &SETTINGS);
+        let port = cluster.node(0).port;
+        call(port, "PUT", "", r#"{"queue":{"ordered":false,"groupLimit":2,"lease":"1h"}}"#);
+        // Each size makes another idempotency key.
+        for count in (3_900..).take(13) {
+            add(cluster.node(count % 3), "group=seller", count);
+        }
+        let running = call(port, "POST", "/leases?limit=9", "")["data"].take();
+        assert!(queue(cluster.node(1))["blocked"].as_u64() > Some(50_000));
+        add(cluster.node(2), "group=seller&priority=1", 1);
+        assert_eq!(call(port, "POST", "/leases", "")["data"], json!([]), "it must respect the group's limit");
+        let next = call(port, "POST", "/leases?limit=9", &json!({"acks": [running[0]["lease"]]}).to_string());
+        assert_eq!(json!([next["data"][0]["priority"], next["data"][1]]), json!([1, null]));
+    });
+}
+
+#[test]
+#[ignore = "long: scripts/test-long"]
 fn limits_and_a_pause_apply_to_all_nodes_and_survive_a_failover_and_a_restore() {
     scenario(|runtime| {
         let (_dirs, mut cluster) =

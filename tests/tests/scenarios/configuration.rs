@@ -441,5 +441,14 @@ fn commands_control_a_queue() {
         assert!(queue["paused"] == true && queue["ready"] == 1 && queue["queue"]["rate"] == "10/1s", "{queue}");
         run("tasks resume jobs:a").unwrap();
         assert_eq!(server.get(&path).json()["data"]["paused"], false);
+
+        assert!(run("pub jobs:a urgent --priority -5 --json").unwrap().contains(r#""priority":-5"#));
+        assert!(run("pub jobs:a urgent --priority 101").unwrap_err().contains("-100 to 100"));
+        assert_eq!(run("tasks pause jobs:a --group g --for 1h").unwrap(), "");
+        let groups = run("tasks groups jobs:a").unwrap();
+        assert!(groups.starts_with("g\t1\t0\t0\t1\t0\t0\t") && groups.ends_with("\tpaused"), "{groups}");
+        assert_eq!(run("tasks resume jobs:a --group g").unwrap(), "");
+        assert_eq!(run("tasks cancel jobs:a all --group g").unwrap(), "1");
+        assert_eq!(run("tasks groups jobs:a --group g").unwrap(), "g\t0\t0\t0\t0\t0\t0\t0\t-");
     });
 }

@@ -13,7 +13,7 @@ use wrs_tests::mutation::{OF_EVICTIONS, switch_on};
 use wrs_tests::sim::cluster;
 use wrs_tests::sim::cluster::plan::Aim;
 use wrs_tests::sim::cluster::version_race::{self, Winner};
-use wrs_tests::sim::cluster::{evictions, races, replay};
+use wrs_tests::sim::cluster::{evictions, group_controls, races, replay};
 
 /// The seeds of `cargo test`.
 const QUICK: Range<u64> = 0..6;
@@ -118,6 +118,11 @@ fn exactly_one_of_an_older_node_and_a_newer_change_is_accepted() {
         winners.len() < 40 || winners.contains(&Winner::Conversion) && winners.contains(&Winner::OlderNode),
         "{winners:?}"
     );
+}
+
+#[test]
+fn the_controls_for_groups_wait_for_an_upgrade_and_survive_a_crash() {
+    replay::run_in_parallel(&replay::seeds(0..2, 0..30), group_controls::run);
 }
 
 /// The model once demanded a 200 from a shard that read a request just before the renewal of its expired lease.

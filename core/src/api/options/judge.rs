@@ -108,7 +108,8 @@ impl Table {
 
     fn check_value(&self, option: &'static Opt, written: Written, warnings: &mut Warnings) -> Result<(), Problem> {
         // An unset variable in a script must not select everything.
-        if self.others == Others::Refused && (written.is_null() || written.text().is_empty()) {
+        let is_filter = self.others == Others::Refused || self.is_destructive && matches!(option.kind, Kind::Group);
+        if is_filter && (written.is_null() || written.text().is_empty()) {
             return Err(refusal(&format!("The {} \"{}\" is empty.", written.noun(), option.name)));
         }
         match option.kind {

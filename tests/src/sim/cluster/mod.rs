@@ -28,6 +28,7 @@
 //! | `durable`, `storage_thread` | Durable histories and work queues, and each node's part of the partition |
 //! | `driven`, `servers` | A cluster whose clients and endpoints are those of another simulation |
 //! | `version_race` | A race between the join of an older node and a change that it could not read |
+//! | `group_controls` | The priorities, pauses and cancels of a queue's groups, through an upgrade and a crash |
 //! | `unsendable` | A message that is too large for its link |
 //! | `evictions` | Which faults lead to an eviction, and when |
 //! | `races` | Staged races around the start or the eviction of a node |
@@ -51,6 +52,7 @@ pub mod evictions;
 pub mod flow;
 pub mod flushes;
 pub mod handovers;
+pub mod group_controls;
 pub mod histories;
 pub mod iteration;
 pub mod membership_change;

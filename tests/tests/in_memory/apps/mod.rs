@@ -21,6 +21,7 @@ mod escapes;
 mod events;
 mod feeds;
 mod gateways;
+mod group_controls;
 mod group_order;
 mod growth;
 mod held_queues;

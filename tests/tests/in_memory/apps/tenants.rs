@@ -10,7 +10,7 @@ use super::schedules::{due, logged, pass, runs};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn named(queue: &Value) -> Jobs {
+pub(super) fn named(queue: &Value) -> Jobs {
     let allow = json!({"channels": "jobs:a", "may": "send"});
     let app =
         App::start(&json!({"jobs": {"pattern": "work-queue", "queue": queue, "allow": allow}}), &["WRS_DATA_DIR=data"]);

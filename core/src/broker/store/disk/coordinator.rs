@@ -38,8 +38,8 @@ pub(super) struct Coordinator {
     ready_as: Option<u64>,
     /// A founding that the control log may not have yet.
     founded: Option<Founding>,
-    /// Whether this node's replica has storage format 7, which the control log may not say yet.
-    has_format_7: bool,
+    /// The storage format of this node's replica, which the control log may not say yet.
+    format: u32,
     is_proposing: bool,
     tombstones: Tombstones,
     /// Until when each node is marked as leaving.
@@ -87,7 +87,7 @@ impl Coordinator {
     }
 
     pub(super) fn on_disk(&mut self, bus: &mut Bus, disk: DiskStatus, bytes_max: u64) {
-        self.has_format_7 = disk.format >= 7;
+        self.format = disk.format;
         self.monitor.on_disk(bus, disk);
         self.check_thread(bus, bytes_max);
     }
@@ -239,10 +239,15 @@ impl Coordinator {
         let command = match self.founded {
             _ if self.is_proposing => return,
             Some(founding) => StorageCommand::Found(founding),
-            None if self.has_format_7 && !bus.catalogue.storage().has_format_7 => {
+            None if self.format >= 7 && !bus.catalogue.storage().has_format_7 => {
                 let message = "The storage now has format 7.".to_owned();
                 bus.out.log(Event::StorageInfo { message });
                 StorageCommand::Format7Used
+            }
+            None if self.format >= 8 && !bus.catalogue.storage().has_format_8 => {
+                let message = "The storage now has format 8, which wrs 0.11 cannot read.".to_owned();
+                bus.out.log(Event::StorageInfo { message });
+                StorageCommand::Format8Used
             }
             None => match self.tombstones.take_purged() {
                 Some(keys) => StorageCommand::Purged(keys),

@@ -1,0 +1,113 @@
+//! The controls for the groups of a queue, through a rolling upgrade and the crash of a node.
+//!
+//! Invariants:
+//! - While any node has the previous version, each control gets 503 and has no effect. Afterwards every node accepts them.
+//! - A confirmed pause, priority and cancel survive the crash. A cancel that is repeated until it is confirmed leaves no task of its
+//!   group, and takes none of another.
+
+use serde_json::{Value, json};
+
+use super::plan::{Aim, Plan};
+use super::{driven, servers};
+use crate::sim::shared::differential::settings;
+use crate::sim::stage::servers::Failure;
+use crate::sim::stage::{Check, Scheduler, Stage, ensure, text};
+use crate::sim::{MILLI, Random, SECOND};
+
+const NODES: usize = 3;
+const QUEUE: &str = "/channels/jobs:a";
+const TIMEOUT: u64 = 30 * SECOND;
+/// The size of the cancelled group, which takes several steps.
+const TASKS: usize = 1_500;
+const CONTROLS: [(&str, &str); 6] = [
+    ("POST", "/messages?group=urgent&priority=1"),
+    ("POST", "/pause?group=paused"),
+    ("POST", "/resume?group=paused"),
+    ("POST", "/tasks/all/cancel?group=gone"),
+    ("GET", "/groups"),
+    ("POST", "/dead/all/discard?asOf=0.0.0"),
+];
+
+/// Runs one seed.
+///
+/// # Errors
+/// Describes the first invariant that was violated.
+pub fn run(seed: u64) -> Result<(), String> {
+    let namespaces = json!({"jobs": {"pattern": "work-queue", "queue": {"ordered": false, "lease": "1h"}}});
+    let mut variables = settings::variables_without_quotas(&namespaces);
+    variables.push("WRS_DATA_DIR=data".to_owned());
+    let plan = servers::plan_nodes(NODES, &variables, seed)?;
+    let plan = Plan { aim: Aim { upgrade: true, ..Aim::default() }, ..plan };
+    let stage = Stage::new(Box::new(driven::form(plan)?), Random::new(seed).branch(8));
+    let result = Scheduler::new(&stage).finish(async {
+        upgrade(&stage).await?;
+        crash_during_a_cancel(&stage).await
+    });
+    result.map_err(|reason| stage.describe_failure(seed, &reason))
+}
+
+/// Repeats a request to one node until it succeeds, and returns its `data`.
+async fn insist(stage: &Stage, node: usize, line: &str, body: &str) -> Check<Value> {
+    let deadline = stage.now() + TIMEOUT;
+    loop {
+        let mut response = stage.manage(node, line, body).response(TIMEOUT).await;
+        if response.status == 200 {
+            return Ok(response.body["data"].take());
+        }
+        // Permitted by docs/errors.md#status-codes: a request can get 503 or 504 while the storage has no leader.
+        ensure!(matches!(response.status, 503 | 504) && stage.now() < deadline, "{line} got {response:?}");
+        stage.sleep(100 * MILLI).await;
+    }
+}
+
+async fn restart(stage: &Stage, node: usize) -> Check {
+    stage.servers().restart(node);
+    stage.heal_cluster().await
+}
+
+async fn upgrade(stage: &Stage) -> Check {
+    let batch = json!({"messages": vec![json!({"channels": ["jobs:a"], "data": "x", "group": "gone"}); TASKS / 3]});
+    insist(stage, 0, &format!("POST {QUEUE}/messages?group=urgent"), "ordinary").await?;
+    for node in 0..NODES {
+        stage.sleep(5 * SECOND).await;
+        for (method, rest) in CONTROLS {
+            let line = format!("{method} {QUEUE}{rest}");
+            let response = stage.manage(stage.any_server(), &line, "").response(TIMEOUT).await;
+            let is_gated = response.status == 503 && text(&response.body["detail"]).contains("older version");
+            ensure!(is_gated, "{line} got {response:?} with {node} upgraded nodes");
+        }
+        ensure!(stage.call("POST /messages", &batch.to_string()).await?["failed"] == 0, "a task was refused");
+        stage.fail(node, Failure::Kill, 0);
+        restart(stage, node).await?;
+    }
+    Ok(())
+}
+
+async fn crash_during_a_cancel(stage: &Stage) -> Check {
+    let victim = stage.any_server();
+    let survivor = (victim + 1) % NODES;
+    insist(stage, victim, &format!("POST {QUEUE}/pause?group=paused"), "").await?;
+    stage.call(&format!("POST {QUEUE}/messages?group=paused&priority=9"), "paused").await?;
+    stage.call(&format!("POST {QUEUE}/messages?group=urgent&priority=1"), "urgent").await?;
+
+    let cancel = format!("POST {QUEUE}/tasks/all/cancel?group=gone");
+    let first_attempt = stage.manage(stage.any_server(), &cancel, "");
+    stage.sleep(stage.below(20 * MILLI)).await;
+    stage.fail(victim, Failure::Kill, 0);
+    if first_attempt.response(TIMEOUT).await.status != 200 {
+        insist(stage, survivor, &cancel, "").await?;
+    }
+    restart(stage, victim).await?;
+
+    let expected = json!([["urgent", 2, false], ["paused", 1, true]]);
+    for node in 0..NODES {
+        let listed = insist(stage, node, &format!("GET {QUEUE}/groups"), "").await?;
+        let groups = listed["groups"].as_array().into_iter().flatten();
+        let groups = Value::from_iter(groups.map(|group| json!([group["group"], group["tasks"], group["paused"]])));
+        ensure!(groups == expected && listed["complete"] == true, "node {node} lists {listed}");
+    }
+    let leased = stage.call(&format!("POST {QUEUE}/leases?limit=9"), "").await?;
+    let leased = Vec::from_iter(leased["data"].as_array().into_iter().flatten().map(|task| text(&task["data"])));
+    ensure!(leased == ["urgent", "ordinary"], "a worker got {leased:?}");
+    Ok(())
+}
