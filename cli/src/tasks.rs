@@ -156,7 +156,8 @@ async fn print_groups(data: &Value, as_json: bool) -> Result<(), Failure> {
 }
 
 fn group_row(group: &Value) -> String {
-    let states: Vec<_> = ["full", "paused"].into_iter().filter(|state| group.get(state) == Some(&Value::Bool(true))).collect();
+    let states: Vec<_> =
+        ["full", "paused"].into_iter().filter(|state| group.get(state) == Some(&Value::Bool(true))).collect();
     let states = if states.is_empty() { "-".to_owned() } else { states.join(",") };
     format!("{}\t{states}", GROUP_COLUMNS.map(|column| field_text(group, column)).join("\t"))
 }

@@ -25,6 +25,7 @@ use crate::codec::http::{RequestHead, put_decimal};
 use crate::codec::members::{self, BodyFault};
 use crate::codec::message::document_bytes_max;
 use crate::codec::trace::TraceContext;
+use crate::model::task_options::{Confirmed, Repeat, TaskOptions};
 use crate::settings::Config;
 
 pub(crate) const BATCH_PATH: &str = "/messages";
@@ -88,9 +89,8 @@ impl BatchRequest {
 pub(crate) struct Receipt {
     pub(crate) cursor: Option<Cursor>,
     pub(crate) clients: u64,
-    /// The task's `at`, in milliseconds since 1970.
-    pub(crate) at: Option<u64>,
-    pub(crate) group: Option<Arc<str>>,
+    pub(crate) task: Option<Arc<TaskOptions>>,
+    pub(crate) repeat: Option<Repeat>,
 }
 
 /// Reads a request. Its `WRS-User`, `WRS-Name` and `Idempotency-Key` headers and its parameters `delay`, `at` and `resent` apply to
@@ -274,13 +274,26 @@ fn put_receipt_fields(body: &mut BytesMut, receipt: &Receipt) {
     put_cursor(body, receipt.cursor);
     body.extend_from_slice(br#","clients":"#);
     put_decimal(body, receipt.clients);
-    if let Some(at) = receipt.at {
+    if let Some(task) = Confirmed::of(receipt.task.as_deref(), receipt.repeat) {
+        put_task_fields(body, task);
+    }
+}
+
+fn put_task_fields(body: &mut BytesMut, Confirmed { group, at, priority, replaces: _, is_repeated }: Confirmed) {
+    if let Some(at) = at {
         body.extend_from_slice(br#","at":"#);
         put_decimal(body, at);
     }
-    if let Some(group) = &receipt.group {
+    if let Some(group) = group {
         body.extend_from_slice(br#","group":"#);
         put_json_text(body, group);
+    }
+    if let Some(priority) = priority {
+        body.extend_from_slice(if priority < 0 { br#","priority":-"# } else { br#","priority":"# });
+        put_decimal(body, priority.unsigned_abs().into());
+    }
+    if is_repeated {
+        body.extend_from_slice(br#","repeated":true"#);
     }
 }
 

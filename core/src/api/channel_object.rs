@@ -155,7 +155,16 @@ fn put_task_counts(out: &mut BytesMut, tasks: Option<QueueStats>) {
 }
 
 fn put_activity(out: &mut BytesMut, activity: Option<QueueActivity>) {
-    let Some(QueueActivity { is_paused, waiting_workers, totals, stalled_ms, failing_ms, paused_until }) = activity
+    let Some(QueueActivity {
+        is_paused,
+        waiting_workers,
+        totals,
+        stalled_ms,
+        failing_ms,
+        paused_until,
+        as_of,
+        paused_groups: _,
+    }) = activity
     else {
         return out
             .put_slice(br#","paused":null,"stalledFor":null,"failingFor":null,"waitingWorkers":null,"totals":null"#);
@@ -164,6 +173,9 @@ fn put_activity(out: &mut BytesMut, activity: Option<QueueActivity>) {
     if let Some(end) = paused_until {
         out.put_slice(b",\"pausedUntil\":");
         put_decimal(out, end);
+    }
+    if let Some(as_of) = as_of {
+        out.put_slice(format!(",\"asOf\":\"{}\"", super::queue::as_of_text(as_of)).as_bytes());
     }
     for (name, millis) in [(",\"stalledFor\":", stalled_ms), (",\"failingFor\":", failing_ms)] {
         out.put_slice(name.as_bytes());

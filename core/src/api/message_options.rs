@@ -23,11 +23,6 @@ impl MessageOptions {
         self.task.as_ref()?.group.as_ref()
     }
 
-    /// The task's `at`, in milliseconds since 1970.
-    pub(crate) fn at(&self) -> Option<u64> {
-        self.task.as_ref()?.wait.until()
-    }
-
     /// Adds the time that the request's upload has taken to `resent`.
     #[inline]
     pub(crate) fn add_upload_time(&mut self, seconds: impl FnOnce() -> u16) {

@@ -22,7 +22,7 @@ use crate::codec::http::{FieldName, Fields, Query, RequestHead, put_decimal};
 use crate::codec::message::Kind;
 use crate::model::pattern::envelope::{self, Envelope, Malformed};
 use crate::model::refusal::PublishError;
-use crate::model::task_options::TaskOptions;
+use crate::model::task_options::{Confirmed, TaskOptions};
 
 /// The maximum number of messages in one request.
 pub(crate) const POSTED_MAX: usize = 4_096;
@@ -308,19 +308,18 @@ impl Response {
         Response::json(StatusCode::OK, body)
     }
 
-    /// The receipt for tasks with a group or an `at`. It repeats those and `replace`, so that the client can verify that they have applied.
+    /// The receipt for tasks that have something to confirm.
     pub(crate) fn task_receipt(
         cursor: Option<Cursor>,
         clients: u64,
-        task: &TaskOptions,
+        task: Confirmed,
         has_strict_keys: bool,
     ) -> Response {
         let cursor = cursor.map(|cursor| cursor.to_string());
-        let mut data = serde_json::json!({"cursor": cursor, "clients": clients});
+        let mut data = serde_json::json!(task);
         if let Some(fields) = data.as_object_mut() {
+            fields.extend([("cursor".to_owned(), cursor.into()), ("clients".to_owned(), clients.into())]);
             fields.extend(has_strict_keys.then(|| ("keys".to_owned(), "strict".into())));
-            fields.extend(task.group.as_deref().map(|group| ("group".to_owned(), group.into())));
-            fields.extend(task.wait.until().map(|at| ("at".to_owned(), at.into())));
             fields.extend(task.replaces.then(|| ("replace".to_owned(), true.into())));
         }
         Response::data("Success: the message was sent.", &data)

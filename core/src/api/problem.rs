@@ -260,9 +260,11 @@ impl Problem {
         use wrs_storage::protocol::Refusal;
         let status = match error {
             StorageError::Refused(Refusal::Deleted) => return Problem::no_channel(),
-            StorageError::Refused(Refusal::Foreign) => StatusCode::BAD_REQUEST,
+            StorageError::Refused(Refusal::Foreign | Refusal::NoGroup) => StatusCode::BAD_REQUEST,
             StorageError::Refused(Refusal::ScheduleName) => StatusCode::FORBIDDEN,
-            StorageError::Refused(Refusal::TaskGroupFull | Refusal::TooManySchedules) => StatusCode::TOO_MANY_REQUESTS,
+            StorageError::Refused(
+                Refusal::TaskGroupFull | Refusal::TooManySchedules | Refusal::TooManyPausedGroups,
+            ) => StatusCode::TOO_MANY_REQUESTS,
             StorageError::Refused(Refusal::NotDead | Refusal::NoTask) => StatusCode::NOT_FOUND,
             StorageError::Refused(
                 Refusal::Closed

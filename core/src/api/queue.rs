@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use http::StatusCode;
 use wrs_storage::protocol::{
-    self as storage, Failure, Lease, ListPosition, Nack, Operation, TakeDetails, TaskList, Wait,
+    self as storage, AsOf, Failure, GroupQuery, Lease, ListPosition, Nack, Operation, TakeDetails, TaskList, Wait,
 };
 
 use super::options::opt::{self, TASKS_ALLOWED, TASKS_MAX};
 use super::options::task::read_wait;
-use super::options::{Given, Opt, Table, body_text, tables};
+use super::options::{Given, Opt, SwitchOrWord, Table, body_text, tables};
 use super::problem::{Problem, malformed, malformed_body};
 use super::task_results;
 use super::warnings::Warnings;
@@ -21,6 +21,7 @@ use crate::base::text;
 use crate::codec::http::Query;
 
 const LIST_LIMIT_DEFAULT: u32 = 100;
+const GROUP_LIMIT_DEFAULT: u32 = 20;
 /// A longer `error` or `stack` is truncated, so that its nack still counts.
 const ERROR_BYTES_MAX: usize = 1 << 10;
 const STACK_BYTES_MAX: usize = 4 << 10;
@@ -67,8 +68,22 @@ fn parse_position(list: TaskList, text: &str) -> Option<ListPosition> {
     if list == TaskList::Dead {
         return parse_task(text).map(dead_position);
     }
+    parse_numbers(text).map(ListPosition)
+}
+
+fn parse_numbers(text: &str) -> Option<[u64; 3]> {
     let numbers: Option<Vec<u64>> = text.splitn(3, '.').map(|number| u64::from_str_radix(number, 16).ok()).collect();
-    numbers?.try_into().ok().map(ListPosition)
+    numbers?.try_into().ok()
+}
+
+/// The `asOf` of a queue's counts.
+pub(crate) fn as_of_text(AsOf { end, sequence }: AsOf) -> String {
+    format!("{:x}.{:x}.{sequence:x}", end.log, end.offset)
+}
+
+fn read_as_of(given: &Given) -> Result<Option<AsOf>, Problem> {
+    let numbers = given.get(&opt::AS_OF).parse("the \"asOf\" of the queue or of its groups", parse_numbers)?;
+    Ok(numbers.map(|[log, offset, sequence]| AsOf { end: storage::Cursor { log, offset }, sequence }))
 }
 
 fn parse_state(text: &str) -> Option<TaskList> {
@@ -98,10 +113,58 @@ pub(crate) fn check_group(group: &str) -> Result<(), Problem> {
     }
 }
 
-/// Reads the filter `group`. The routes that change tasks have refused an empty one.
-fn group_filter(given: &Given) -> Result<Option<String>, Problem> {
-    let group = given.get(&opt::GROUP_FILTER).string()?;
+fn read_group(given: &Given, option: &'static Opt) -> Result<Option<String>, Problem> {
+    let group = given.get(option).string()?;
     group.as_deref().map_or(Ok(()), check_group).map(|()| group)
+}
+
+/// Reads the filter `group`. The routes that change something have refused an empty one.
+fn group_filter(given: &Given) -> Result<Option<String>, Problem> {
+    read_group(given, &opt::GROUP_FILTER)
+}
+
+/// Reads a cancel of all tasks in a state, or in a group.
+fn read_cancel_all(given: &Given) -> Result<Operation, Problem> {
+    let list = given.get(&opt::STATE).parse(STATES_ALLOWED, parse_state)?;
+    Ok(match (list, group_filter(given)?, read_as_of(given)?) {
+        (Some(list), group, Some(as_of)) => Operation::CancelAsOf { list, group, as_of, progress: None },
+        (Some(list), Some(group), None) => Operation::CancelGroup(list, group, None),
+        (Some(list), None, None) => Operation::CancelAll(list, None),
+        (None, Some(group), as_of) => Operation::CancelWholeGroup { group, as_of, progress: None },
+        (None, None, _) => {
+            let detail =
+                format!("The parameter \"state\" is missing; without a \"group\", it must be {STATES_ALLOWED}.");
+            return Err(malformed(detail));
+        }
+    })
+}
+
+fn read_retry_all(given: &Given) -> Result<Operation, Problem> {
+    Ok(match (group_filter(given)?, read_as_of(given)?) {
+        (group, Some(as_of)) => Operation::RetryAsOf { group, as_of, progress: None },
+        (Some(group), None) => Operation::RetryGroup(group, None),
+        (None, None) => Operation::Retry(None),
+    })
+}
+
+fn read_discard_all(given: &Given) -> Result<Operation, Problem> {
+    Ok(match (group_filter(given)?, read_as_of(given)?) {
+        (group, Some(as_of)) => Operation::CancelAsOf { list: TaskList::Dead, group, as_of, progress: None },
+        (Some(group), None) => Operation::CancelGroup(TaskList::Dead, group, None),
+        (None, None) => Operation::Discard(None),
+    })
+}
+
+/// The group that an operation is restricted to.
+pub(crate) fn group_of(operation: &Operation) -> Option<&str> {
+    match operation {
+        Operation::CancelGroup(_, group, _)
+        | Operation::RetryGroup(group, _)
+        | Operation::CancelWholeGroup { group, .. }
+        | Operation::ResumeGroup(group) => Some(group),
+        Operation::CancelAsOf { group, .. } | Operation::RetryAsOf { group, .. } => group.as_deref(),
+        _ => None,
+    }
 }
 
 /// An empty text counts as missing.
@@ -129,13 +192,10 @@ pub(crate) fn nack(
     Operation::Nack(Nack { lease, wait, is_dead, error: truncated(error, ERROR_BYTES_MAX), failure, quota: None })
 }
 
-/// A release, which uses no attempt. Returns `None` for a pause that lacks a wait.
-fn release(lease: Lease, wait: Option<Wait>, pauses: bool) -> Option<Operation> {
-    match wait.unwrap_or_default() {
-        Wait::NONE if pauses => None,
-        Wait::For(delay_ms) if !pauses => Some(Operation::GiveBack { lease, delay_ms }),
-        wait => Some(Operation::Postpone { lease, wait, time: 0, pauses }),
-    }
+/// Reads what a release pauses: with `true` the queue, and with the word its task's group.
+pub(crate) fn read_pause(given: &Given) -> Result<SwitchOrWord, Problem> {
+    let pause = given.get(&opt::PAUSE).switch_or("group", "true, false or \"group\"")?;
+    Ok(pause.unwrap_or(SwitchOrWord::Switch(false)))
 }
 
 /// Reads the options of a nack on any transport.
@@ -144,10 +204,16 @@ pub(crate) fn read_nack(lease: Lease, given: &Given) -> Result<Operation, Proble
     Ok(nack(lease, read_wait(given)?, given.get(&opt::DEAD).is_on()?, error, stack))
 }
 
-/// Reads the options of a release on any transport.
+/// Reads the options of a release, which uses no attempt, on any transport.
 pub(crate) fn read_release(lease: Lease, given: &Given) -> Result<Operation, Problem> {
-    let detail = "The option \"pause\" needs a \"delay\" or an \"at\", until which the queue is paused.";
-    release(lease, read_wait(given)?, given.get(&opt::PAUSE).is_on()?).ok_or_else(|| malformed(detail).public())
+    match (read_wait(given)?.unwrap_or_default(), read_pause(given)?) {
+        (Wait::For(delay_ms), SwitchOrWord::Switch(false)) => Ok(Operation::GiveBack { lease, delay_ms }),
+        (Wait::NONE, _) => {
+            Err(malformed("The option \"pause\" needs a \"delay\" or an \"at\", until which the pause lasts.").public())
+        }
+        (wait, SwitchOrWord::Switch(pauses)) => Ok(Operation::Postpone { lease, wait, time: 0, pauses }),
+        (wait, SwitchOrWord::Word) => Ok(Operation::PostponeGroup { lease, wait, time: 0 }),
+    }
 }
 
 /// Reads the options of an extend on any transport.
@@ -221,6 +287,8 @@ pub(crate) enum QueueAction<'p> {
     ListTasks,
     GetTask(&'p str),
     Cancel(&'p str),
+    /// `GET /groups`.
+    ListGroups,
     /// `GET /dead`.
     ListDead,
     Retry(&'p str),
@@ -241,36 +309,32 @@ pub(crate) struct QueueCall<'p> {
 /// A [`QueueAction`] with valid parameters.
 #[derive(Debug)]
 pub(crate) enum QueueRequest {
-    Lease {
-        limit: u32,
-        lease_ms: Option<u64>,
-        wait: Duration,
-        acks: Option<Vec<Option<Lease>>>,
-        details: TakeDetails,
-    },
-    ListDead {
-        after: Option<storage::Cursor>,
-        limit: u32,
-    },
-    ListTasks {
-        list: TaskList,
-        group: Option<String>,
-        after: Option<ListPosition>,
-        limit: u32,
-    },
+    Lease { limit: u32, lease_ms: Option<u64>, wait: Duration, acks: Option<Vec<Option<Lease>>>, details: TakeDetails },
+    ListDead { after: Option<storage::Cursor>, limit: u32 },
+    ListTasks { list: TaskList, group: Option<String>, after: Option<ListPosition>, limit: u32 },
     GetTask(storage::Cursor),
     GetTaskOrRecord(storage::Cursor),
-    /// For this many milliseconds, or until it is resumed.
-    Pause(Option<u64>),
+    ListGroups(GroupQuery),
+    Pause(Pause),
     Write(Operation),
+}
+
+/// A request to pause a queue.
+#[derive(Clone, Debug)]
+pub(crate) struct Pause {
+    /// Pauses only this group.
+    pub(crate) group: Option<String>,
+    /// Without it, the pause lasts until a resume.
+    pub(crate) duration_ms: Option<u64>,
 }
 
 impl QueueRequest {
     /// Its filter `group`.
     pub(crate) fn group(&self) -> Option<&str> {
         match self {
-            QueueRequest::ListTasks { group, .. } => group.as_deref(),
-            QueueRequest::Write(Operation::CancelGroup(_, group, _)) => Some(group),
+            QueueRequest::ListTasks { group, .. } | QueueRequest::Pause(Pause { group, .. }) => group.as_deref(),
+            QueueRequest::ListGroups(GroupQuery::Named(group)) => Some(group),
+            QueueRequest::Write(operation) => group_of(operation),
             _ => None,
         }
     }
@@ -297,7 +361,7 @@ impl QueueAction<'_> {
     }
 
     pub(super) fn table(self) -> &'static Table {
-        use QueueAction::{Cancel, Discard, Resume, Retry};
+        use QueueAction::{Cancel, Discard, Retry};
         match self {
             QueueAction::Lease => &tables::LEASE,
             QueueAction::Ack(_) => &tables::ACK,
@@ -307,11 +371,13 @@ impl QueueAction<'_> {
             QueueAction::ListTasks => &tables::TASK_LIST,
             QueueAction::GetTask(_) => &tables::ONE_TASK,
             QueueAction::ListDead => &tables::DEAD_LIST,
+            QueueAction::ListGroups => &tables::GROUP_LIST,
             QueueAction::Pause => &tables::PAUSE,
+            QueueAction::Resume => &tables::RESUME,
             QueueAction::Run(_) => &tables::NO_OPTIONS,
             Cancel("all") => &tables::CANCEL_ALL,
             Retry("all") | Discard("all") => &tables::ALL_DEAD,
-            Cancel(_) | Retry(_) | Discard(_) | Resume => &tables::NO_FILTERS,
+            Cancel(_) | Retry(_) | Discard(_) => &tables::NO_FILTERS,
         }
     }
 
@@ -331,8 +397,19 @@ impl QueueAction<'_> {
         let parameters = || self.table().read_query(query);
         Ok(match self {
             QueueAction::Lease => read_lease_request(&options()?, warnings)?,
-            QueueAction::Pause => QueueRequest::Pause(options()?.get(&opt::PAUSE_FOR).number()?),
-            QueueAction::Resume => QueueRequest::Write(Operation::Resume),
+            QueueAction::Pause => {
+                let given = options()?;
+                let duration_ms = given.get(&opt::PAUSE_FOR).number()?;
+                QueueRequest::Pause(Pause { group: group_filter(&given)?, duration_ms })
+            }
+            QueueAction::Resume => {
+                QueueRequest::Write(group_filter(&options()?)?.map_or(Operation::Resume, Operation::ResumeGroup))
+            }
+            QueueAction::ListGroups => {
+                let given = parameters();
+                let largest = GroupQuery::Largest(count(&given, &opt::GROUP_LIMIT)?.unwrap_or(GROUP_LIMIT_DEFAULT));
+                QueueRequest::ListGroups(read_group(&given, &opt::ONE_GROUP)?.map_or(largest, GroupQuery::Named))
+            }
             QueueAction::Run(text) => QueueRequest::Write(Operation::Run(task(text)?)),
             QueueAction::Ack(text) => QueueRequest::Write(task_results::read_ack(lease(text)?, body, warnings)?),
             QueueAction::Nack(text) => QueueRequest::Write(read_nack(lease(text)?, &options()?)?),
@@ -350,15 +427,7 @@ impl QueueAction<'_> {
                 QueueRequest::GetTaskOrRecord(task(text)?)
             }
             QueueAction::GetTask(text) => QueueRequest::GetTask(task(text)?),
-            QueueAction::Cancel("all") => {
-                let given = options()?;
-                let missing = || malformed(format!("The parameter \"state\" is missing; it must be {STATES_ALLOWED}."));
-                let list = given.get(&opt::STATE).parse(STATES_ALLOWED, parse_state)?.ok_or_else(missing)?;
-                QueueRequest::Write(match group_filter(&given)? {
-                    Some(group) => Operation::CancelGroup(list, group, None),
-                    None => Operation::CancelAll(list, None),
-                })
-            }
+            QueueAction::Cancel("all") => QueueRequest::Write(read_cancel_all(&options()?)?),
             QueueAction::Cancel(text) => QueueRequest::Write(Operation::Cancel(task(text)?)),
             QueueAction::ListDead => {
                 let given = parameters();
@@ -371,14 +440,8 @@ impl QueueAction<'_> {
                     }
                 }
             }
-            QueueAction::Retry("all") => {
-                let group = group_filter(&options()?)?;
-                QueueRequest::Write(group.map_or(Operation::Retry(None), |group| Operation::RetryGroup(group, None)))
-            }
-            QueueAction::Discard("all") => {
-                let of_group = |group| Operation::CancelGroup(TaskList::Dead, group, None);
-                QueueRequest::Write(group_filter(&options()?)?.map_or(Operation::Discard(None), of_group))
-            }
+            QueueAction::Retry("all") => QueueRequest::Write(read_retry_all(&options()?)?),
+            QueueAction::Discard("all") => QueueRequest::Write(read_discard_all(&options()?)?),
             QueueAction::Retry(text) => QueueRequest::Write(Operation::Retry(Some(dead_letter(text)?))),
             QueueAction::Discard(text) => QueueRequest::Write(Operation::Discard(Some(dead_letter(text)?))),
         })

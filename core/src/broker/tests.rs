@@ -205,7 +205,7 @@ fn a_message_reaches_direct_sinks_and_adapters_and_its_receipt_counts_both() {
     rig.subscribe(grant.clone(), Sink::Adapter(Some(conn(2)))).unwrap();
     let notifications = rig.publish(grant.clone(), "hi");
     assert_eq!(messages(&notifications), [b"hi"]);
-    assert!(notifications.iter().any(|one| matches!(one, Notification::Published { cursor: None, clients: 2 })));
+    assert!(notifications.iter().any(|one| matches!(one, Notification::Published { cursor: None, clients: 2, .. })));
     let sent = rig
         .out
         .drain_effects()

@@ -106,7 +106,12 @@ impl Logged {
             Command::Storage(StorageCommand::Format7Used) => FORMAT_7_SINCE,
             Command::Storage(StorageCommand::Format8Used) => GROUP_CONTROLS_SINCE,
             Command::Storage(StorageCommand::Found(_) | StorageCommand::Purged(_)) => STORAGE_SINCE,
-            Command::Storage(StorageCommand::Replace(StorageState { founding: _, tombstones: _, has_format_7, has_format_8 })) => {
+            Command::Storage(StorageCommand::Replace(StorageState {
+                founding: _,
+                tombstones: _,
+                has_format_7,
+                has_format_8,
+            })) => {
                 if *has_format_8 {
                     GROUP_CONTROLS_SINCE
                 } else if *has_format_7 {

@@ -82,7 +82,12 @@ pub(super) fn read_state(reader: &mut Reader) -> Option<StorageState> {
     let parts = reader.u8().filter(|parts| parts & !(HAS_FOUNDING | HAS_FORMAT_7 | HAS_FORMAT_8) == 0)?;
     let founding = if parts & HAS_FOUNDING != 0 { Some(read_founding(reader)?) } else { None };
     let tombstones = reader.list(8, Reader::u64)?.into_iter().collect();
-    Some(StorageState { founding, tombstones, has_format_7: parts & HAS_FORMAT_7 != 0, has_format_8: parts & HAS_FORMAT_8 != 0 })
+    Some(StorageState {
+        founding,
+        tombstones,
+        has_format_7: parts & HAS_FORMAT_7 != 0,
+        has_format_8: parts & HAS_FORMAT_8 != 0,
+    })
 }
 
 fn put_founding(out: &mut BytesMut, founding: &Founding) {

@@ -4,9 +4,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wrs_storage::protocol::{
-    Cursor, Founding, Health, LastRun, Leadership, Lease, ListPosition, Operation, QueueStats, Refusal, RunOffer,
-    ScheduleChange, SchedulePosition, ScheduleQuery, Size, Status, StoredSchedule, TakeDetails, Task, TaskInfo,
-    TaskList, Written,
+    Cursor, Founding, GroupList, GroupQuery, Health, LastRun, Leadership, Lease, ListPosition, Operation, QueueStats,
+    Refusal, RunOffer, ScheduleChange, SchedulePosition, ScheduleQuery, Size, Status, StoredSchedule, TakeDetails,
+    Task, TaskInfo, TaskList, Written,
 };
 
 use super::members::Members;
@@ -159,8 +159,11 @@ pub(crate) enum StorageRequest {
         details: TakeDetails,
     },
     Write(Operation),
-    /// For this many milliseconds, or until it is resumed.
-    Pause(Option<u64>),
+    /// Pauses a group, or else the whole queue. Without a duration, that lasts until it is resumed.
+    Pause {
+        group: Option<String>,
+        duration_ms: Option<u64>,
+    },
     /// Offers a run of the schedule that has this group. `frame` is its task.
     Offer {
         offer: RunOffer,
@@ -180,6 +183,7 @@ pub(crate) enum StorageRequest {
     /// Like `GetTask`, and also finds the record of a finished task.
     GetTaskOrRecord(Cursor),
     DescribeQueue,
+    Groups(GroupQuery),
     /// Gives the partition the channel's current settings.
     Configure,
     /// Asks what these durable channels store.
@@ -204,6 +208,7 @@ pub(crate) enum StorageResponse {
     Written(Written),
     Listed { tasks: Vec<TaskInfo>, next: Option<ListPosition> },
     Queue(QueueStats),
+    Groups(GroupList),
     Sizes(Vec<Size>),
     Failed(StorageError),
 }
@@ -246,6 +251,8 @@ impl StorageError {
             StorageError::Refused(Refusal::TaskGroupFull) => ErrorCode::GroupFull,
             StorageError::Refused(Refusal::ScheduleName) => ErrorCode::Forbidden,
             StorageError::Refused(Refusal::TooManySchedules) => ErrorCode::TooManySchedules,
+            StorageError::Refused(Refusal::TooManyPausedGroups) => ErrorCode::TooManyPausedGroups,
+            StorageError::Refused(Refusal::NoGroup) => ErrorCode::Malformed,
             StorageError::Refused(Refusal::StorageFull | Refusal::GroupFull) => ErrorCode::StorageFull,
             StorageError::Refused(Refusal::TooLarge) => ErrorCode::TaskTooLarge,
             StorageError::Refused(Refusal::LeaseLost) => ErrorCode::LeaseLost,
@@ -298,6 +305,12 @@ impl StorageError {
             StorageError::Refused(Refusal::TooManySchedules) => {
                 "there are 100,000 stored schedules, which is the limit"
             }
+            StorageError::Refused(Refusal::TooManyPausedGroups) => {
+                "the queue has 10,000 paused groups, which is the limit; nothing was changed"
+            }
+            StorageError::Refused(Refusal::NoGroup) => {
+                "the task has no group to pause, and is still leased; release it without \"pause\", or pause the whole queue"
+            }
             StorageError::Refused(Refusal::StorageFull) => {
                 "the storage has reached WRS_MAX_STORAGE, or its disk is nearly full; nothing was written"
             }
@@ -307,7 +320,7 @@ impl StorageError {
             StorageError::Refused(Refusal::TooLarge) => "the task is larger than the queue's \"bytes\"",
             StorageError::Refused(Refusal::LeaseLost) => "the lease has ended, and another worker may have the task",
             StorageError::Refused(Refusal::Foreign) => {
-                "the lease or cursor does not belong to this channel, or is from before a recovery; list the tasks to get their cursors"
+                "the lease, cursor or \"asOf\" does not belong to this channel, or is from before a recovery; list the tasks to get their cursors"
             }
             StorageError::Refused(Refusal::NotDead) => "the task is not a dead letter",
             StorageError::Refused(Refusal::NotWaiting) => {

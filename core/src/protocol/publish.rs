@@ -26,7 +26,7 @@ use crate::client_memory::Charge;
 use crate::codec::meta::MessageMeta;
 use crate::model::pattern::To;
 use crate::model::refusal::PublishError;
-use crate::model::task_options::TaskOptions;
+use crate::model::task_options::{Confirmed, Repeat, TaskOptions};
 
 pub(super) const ID: AdapterId = AdapterId(3);
 
@@ -69,7 +69,7 @@ struct Pending {
     stage: Stage,
     /// For a delayed body, and for replies.
     charge: Option<Charge>,
-    /// The options that the receipt repeats.
+    /// The options that the receipt confirms.
     task: Option<Arc<TaskOptions>>,
     has_strict_keys: bool,
 }
@@ -206,17 +206,15 @@ impl Publishers {
         }
     }
 
-    fn send_receipt(&mut self, io: &mut Io, key: Key, cursor: Option<Cursor>, clients: u64) {
+    fn send_receipt(&mut self, io: &mut Io, key: Key, cursor: Option<Cursor>, clients: u64, repeat: Option<Repeat>) {
         // The request may have timed out, or its connection closed, while the receipt was queued.
         let Some(pending) = self.remove(io, key) else { return };
         debug_assert!(matches!(pending.stage, Stage::Receipt), "{pending:?} awaits no receipt");
         let Some(stream) = io.remove_request(pending.publisher.conn) else { return };
         let is_strict = pending.has_strict_keys;
-        match pending.task.as_deref() {
-            Some(task) if task.group.is_some() || task.wait.until().is_some() => {
-                io.conns().respond(stream, &Response::task_receipt(cursor, clients, task, is_strict))
-            }
-            _ => io.conns().respond(stream, self.receipts.next(cursor, clients, is_strict)),
+        match Confirmed::of(pending.task.as_deref(), repeat) {
+            Some(task) => io.conns().respond(stream, &Response::task_receipt(cursor, clients, task, is_strict)),
+            None => io.conns().respond(stream, self.receipts.next(cursor, clients, is_strict)),
         }
     }
 
@@ -277,7 +275,7 @@ fn unconfirmed(why: &str) -> Problem {
 impl Adapter for Publishers {
     fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
         match notification {
-            Notification::Published { cursor, clients } => self.send_receipt(io, key, cursor, clients),
+            Notification::Published { cursor, clients, repeat } => self.send_receipt(io, key, cursor, clients, repeat),
             Notification::Refused(refusal) => self.refuse(io, key, refusal),
             Notification::Messages(batch) => self.add_replies(io, key, &batch),
             other => debug_assert!(false, "{other:?} is not for a publisher"),

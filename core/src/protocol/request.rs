@@ -221,7 +221,12 @@ pub(super) fn require_group_controls(broker: &Broker) -> Result<(), Problem> {
 
 /// The error for a refused publish. `group-full` names the group: that of the task, or else that of the publisher's user.
 #[cold]
-pub(super) fn publish_problem(broker: &Broker, user: Option<&Arc<Identity>>, task: Option<&TaskOptions>, error: PublishError) -> Problem {
+pub(super) fn publish_problem(
+    broker: &Broker,
+    user: Option<&Arc<Identity>>,
+    task: Option<&TaskOptions>,
+    error: PublishError,
+) -> Problem {
     let problem = Problem::from(error);
     if problem.code != Some(ErrorCode::GroupFull) {
         return problem;

@@ -113,9 +113,11 @@ impl DurableTraffic {
         let (released, upgraded): (Vec<_>, Vec<_>) =
             cluster.running().partition(|server| server.runtime.kind == Kind::Released);
         for server in upgraded.iter().filter(|_| !released.is_empty()) {
-            for (route, query) in [("messages", "&priority=1"), ("pause", "&group=g"), ("tasks/all/cancel", "&group=g")] {
+            for (route, query) in [("messages", "&priority=1"), ("pause", "&group=g"), ("tasks/all/cancel", "&group=g")]
+            {
                 let response = server.post(&self.held.below(route, query), "");
-                let is_gated = response.json()["detail"].as_str().is_some_and(|detail| detail.contains("older version"));
+                let is_gated =
+                    response.json()["detail"].as_str().is_some_and(|detail| detail.contains("older version"));
                 assert!(response.status == 503 && is_gated, "{route}: {}", response.json());
             }
             assert_eq!(server.get(&self.held.below("groups", "")).status, 503);

@@ -17,4 +17,4 @@ mod value;
 pub use declaration::{Bounds, Kind, Opt, Place, Table};
 pub(crate) use judge::Judge;
 pub(crate) use reader::{Given, body_text};
-pub(crate) use value::invalid_parameter;
+pub(crate) use value::{SwitchOrWord, invalid_parameter};

@@ -96,9 +96,10 @@ pub(crate) const PAUSE_FOR: Opt =
     opt("for", Duration(within(1, DELAY_MS_MAX, "a duration from \"1ms\" to \"366d\""))).needing_value();
 pub(crate) const STATE: Opt = opt("state", Text);
 pub(crate) const GROUP_FILTER: Opt = opt("group", Group);
-/// The group that a request is about. An unset variable in a script must not make it pause or resume the whole queue.
+/// An empty one is an error, so that a script does not take the largest group for the one that it has asked for.
 pub(crate) const ONE_GROUP: Opt = GROUP_FILTER.needing_value();
-pub(crate) const GROUP_LIMIT: Opt = opt("limit", Count(within(1, 100, "a whole number from 1 to 100")));
+pub(crate) const GROUP_LIMIT: Opt =
+    opt("limit", Count(within(1, wrs_storage::protocol::LISTED_GROUPS_MAX as u64, "a whole number from 1 to 100")));
 pub(crate) const AS_OF: Opt = opt("asOf", Text);
 pub(crate) const FINISHED: Opt = opt("finished", Switch);
 

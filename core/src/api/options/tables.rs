@@ -184,9 +184,9 @@ pub(crate) const NO_OPTIONS: Table = Table::of(&[API_TOKEN]).hinting(&[ONLY_NACK
 pub(crate) const NO_FILTERS: Table = NO_OPTIONS.destructive();
 pub(crate) const PAUSE: Table = Table {
     hints: &[("delay duration timeout ttl seconds at until", Use("for")), ONLY_LEASE],
-    ..Table::of(&[(Either, &[opt::PAUSE_FOR, opt::ONE_GROUP]), API_TOKEN]).destructive()
+    ..Table::of(&[(Either, &[opt::PAUSE_FOR, opt::GROUP_FILTER]), API_TOKEN]).destructive()
 };
-pub(crate) const RESUME: Table = Table { parts: &[(Either, &[opt::ONE_GROUP]), API_TOKEN], ..NO_FILTERS };
+pub(crate) const RESUME: Table = Table { parts: &[(Either, &[opt::GROUP_FILTER]), API_TOKEN], ..NO_FILTERS };
 pub(crate) const GROUP_LIST: Table =
     Table::of(&[(Query, &[opt::ONE_GROUP, opt::GROUP_LIMIT])]).hinting(&[("name", Use("group"))]);
 pub(crate) const ONE_TASK: Table = Table::of(&[(Query, &[opt::FINISHED])]).hinting(&[("state", Use("finished"))]);
@@ -195,7 +195,8 @@ pub(crate) const TASK_LIST: Table = Table {
     ..Table::of(&[(Query, &[opt::STATE, opt::GROUP_FILTER, opt::AFTER, opt::TASK_LIMIT])])
 };
 pub(crate) const DEAD_LIST: Table = Table::of(&[(Query, &[opt::GROUP_FILTER, opt::AFTER, opt::TASK_LIMIT])]).lenient();
-pub(crate) const CANCEL_ALL: Table = Table { parts: &[(Either, &[opt::STATE, opt::GROUP_FILTER, opt::AS_OF])], ..RESET };
+pub(crate) const CANCEL_ALL: Table =
+    Table { parts: &[(Either, &[opt::STATE, opt::GROUP_FILTER, opt::AS_OF])], ..RESET };
 /// The retry or discard of all dead letters.
 pub(crate) const ALL_DEAD: Table = Table { parts: &[(Either, &[opt::GROUP_FILTER, opt::AS_OF])], ..RESET };
 pub(crate) const SCHEDULE_LIST: Table = Table::of(&[(Query, &[opt::TASK_LIMIT, opt::AFTER])]);

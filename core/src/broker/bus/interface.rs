@@ -36,6 +36,7 @@ use crate::model::operator::{Operation, Refused, Standing};
 use crate::model::presence::{PresenceChange, PresencePage};
 use crate::model::refusal::PublishError;
 use crate::model::storage::{StorageError, StorageResponse};
+use crate::model::task_options::Repeat;
 use crate::peer_message::ephemeral::{CacheMiss, EphemeralBroadcast, EphemeralUnicast};
 use crate::peer_message::operator::OperatorMessage;
 use crate::peer_message::relay::Responses;
@@ -407,6 +408,7 @@ pub(crate) enum Notification {
     Published {
         cursor: Option<Cursor>,
         clients: u64,
+        repeat: Option<Repeat>,
     },
     /// The results of some parts of a multicast.
     Multicast(Vec<PartReceipt>),

@@ -44,6 +44,7 @@ use crate::model::pattern::envelope::Envelope;
 use crate::model::pattern::{Routing, To, envelope};
 use crate::model::refusal::{PublishError, SizeLimit};
 use crate::model::storage::StorageError;
+use crate::model::task_options::Repeat;
 use crate::peer_message::{LinkMessage, Ticket};
 use crate::telemetry::metrics::Counter;
 use claims::Claims;
@@ -163,6 +164,7 @@ struct Pending {
     channel: ChannelId,
     stage: Stage,
     count: Count,
+    repeat: Option<Repeat>,
 }
 
 /// A batch whose receipt is due.
@@ -172,6 +174,7 @@ pub(in crate::broker) struct Sent {
     pub(in crate::broker) cursor: Option<Cursor>,
     /// `None` if this shard is the directory.
     pub(in crate::broker) clients: Option<u64>,
+    pub(in crate::broker) repeat: Option<Repeat>,
 }
 
 #[derive(Debug, Default)]
@@ -338,7 +341,8 @@ impl Publishes {
         bus.router.store(sender, options, frames.freeze(), bus.out);
         let Tag { adapter, key } = publisher.tag;
         let count = self.request_count(bus, sender.channel, key);
-        self.pending.insert(key, Pending { adapter, channel: sender.channel, stage: Stage::Storage, count });
+        self.pending
+            .insert(key, Pending { adapter, channel: sender.channel, stage: Stage::Storage, count, repeat: None });
     }
 
     /// Publishes messages as a subscriber, with one receipt for the publisher.
@@ -432,7 +436,7 @@ impl Publishes {
             usage::on_use(bus, sender.channel, bus.now);
             let (frames, count) = bus.router.encode_batch(bus.now, sender.slot, &options, messages, bus.out)?;
             bus.defer(Deferred::Publish(sender, frames, count));
-            return Some(Sent { tag, channel: sender.channel, cursor: None, clients: None });
+            return Some(Sent { tag, channel: sender.channel, cursor: None, clients: None, repeat: None });
         }
         let channel = sender.channel;
         // A subscriber has one key for its subscription, and another for each receipt.
@@ -446,7 +450,9 @@ impl Publishes {
 
         let stage = Stage::first(bus, sender.client, is_subscriber, first_hop, awaited_shards.len());
         match stage {
-            Stage::Count(_) if count == Count::Here => return Some(Sent { tag, channel, cursor: None, clients: None }),
+            Stage::Count(_) if count == Count::Here => {
+                return Some(Sent { tag, channel, cursor: None, clients: None, repeat: None });
+            }
             // These responses carry the key of the receipt.
             Stage::Count(_) | Stage::Storage => {}
             // These responses name only the batch or the client, so the receipt needs an index.
@@ -458,7 +464,7 @@ impl Publishes {
                 }
             }
         }
-        self.pending.insert(tag.key, Pending { adapter: tag.adapter, channel, stage, count });
+        self.pending.insert(tag.key, Pending { adapter: tag.adapter, channel, stage, count, repeat: None });
         None
     }
 
@@ -487,7 +493,7 @@ impl Publishes {
         let Some(to) = forwarding::publish(bus, matched, conn, frames.freeze()) else { return false };
         bus.send(LinkMessage::Barrier { to, origin: bus.addr(), ticket: Ticket(tag.key.0) });
         let (channel, stage, count) = (ChannelId::NONE, Stage::RoundTrips(1), Count::Known(0));
-        self.pending.insert(tag.key, Pending { adapter: tag.adapter, channel, stage, count });
+        self.pending.insert(tag.key, Pending { adapter: tag.adapter, channel, stage, count, repeat: None });
         true
     }
 
@@ -518,7 +524,8 @@ impl Publishes {
                 return None;
             }
         };
-        Some(Sent { tag: Tag { adapter: pending.adapter, key }, channel: pending.channel, cursor, clients })
+        let Pending { adapter, channel, repeat, .. } = pending;
+        Some(Sent { tag: Tag { adapter, key }, channel, cursor, clients, repeat })
     }
 
     /// The directory has sent the count for a receipt.
@@ -535,6 +542,7 @@ impl Publishes {
         bus: &mut Bus,
         stored: &NumberedBatch,
         result: Result<Cursor, StorageError>,
+        repeat: Option<Repeat>,
     ) -> Option<Sent> {
         let NumberedBatch { channel, number, ref batch, .. } = *stored;
         let key = self.by_batch.remove(&number).unwrap_or(Key::of(batch.from));
@@ -542,6 +550,9 @@ impl Publishes {
             Ok(end) => {
                 if bus.router.exports.is_some() {
                     exports::on_stored(bus, channel, batch);
+                }
+                if repeat.is_some() {
+                    self.pending.get_mut(&key)?.repeat = repeat;
                 }
                 return self.take(key, Some(end));
             }

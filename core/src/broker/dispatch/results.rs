@@ -123,9 +123,9 @@ impl Broker {
 
     pub(in crate::broker) fn send_receipts(&mut self, cx: &mut Cx, sent: impl IntoIterator<Item = Sent>) {
         let bus = &mut self.shared.bus(cx);
-        for Sent { tag, channel, cursor, clients } in sent {
+        for Sent { tag, channel, cursor, clients, repeat } in sent {
             let clients = clients.unwrap_or_else(|| counts::total(bus, channel));
-            bus.notify(tag, Notification::Published { cursor, clients });
+            bus.notify(tag, Notification::Published { cursor, clients, repeat });
         }
     }
 }

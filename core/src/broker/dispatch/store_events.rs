@@ -29,12 +29,12 @@ impl Broker {
     pub(super) fn on_store_event(&mut self, cx: &mut Cx, event: StoreEvent) {
         let bus = &mut self.shared.bus(cx);
         match event {
-            StoreEvent::Stored(stored, result) if Key::of(stored.batch.from) == FEED_WRITER => {
+            StoreEvent::Stored(stored, result, _) if Key::of(stored.batch.from) == FEED_WRITER => {
                 self.session.feeds.on_stored(bus, &mut self.store, stored.number, result.map(drop))
             }
-            StoreEvent::Stored(stored, result) if self.requests.multicasts.on_stored(bus, &stored, result) => {}
-            StoreEvent::Stored(stored, result) => {
-                let sent = self.requests.publishes.on_stored(bus, &stored, result);
+            StoreEvent::Stored(stored, result, _) if self.requests.multicasts.on_stored(bus, &stored, result) => {}
+            StoreEvent::Stored(stored, result, repeat) => {
+                let sent = self.requests.publishes.on_stored(bus, &stored, result, repeat);
                 self.send_receipts(cx, sent);
             }
             StoreEvent::Page(channel, page, counts) => self.on_page(cx, channel, page, counts),

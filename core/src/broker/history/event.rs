@@ -17,6 +17,7 @@ use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::model::feed::FeedKey;
 use crate::model::storage::StorageError;
+use crate::model::task_options::Repeat;
 use crate::peer_message::engine::{Existence, OpenCaller};
 use crate::peer_message::wildcards::Value;
 use crate::peer_message::{Page, Ticket};
@@ -24,8 +25,8 @@ use crate::webhook::{ConsumerOffset, HookId, LastTry};
 
 #[derive(Debug)]
 pub(in crate::broker) enum StoreEvent {
-    /// The result of an append: the cursor after the batch, or why it was refused.
-    Stored(NumberedBatch, Result<Cursor, StorageError>),
+    /// The result of an append: the cursor after the batch, or why it was refused. Only a work queue reports a repeat.
+    Stored(NumberedBatch, Result<Cursor, StorageError>, Option<Repeat>),
     /// The result of a read. For a work queue, the page is empty and comes with the queue's statistics.
     Page(ChannelId, Box<Page>, Option<QueueStats>),
     /// After a Redis failover: the page for this read will reset the reader's cursor. The reader already has the surviving messages up to

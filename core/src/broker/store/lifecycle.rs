@@ -26,7 +26,7 @@ impl HistoryStore {
 
     pub(in crate::broker) fn on_channel_created(&mut self, bus: &mut Bus, channel: &Channel) {
         if channel.is_durable() {
-            self.disk.on_control_change(bus);
+            self.disk.on_channel_created(bus, channel.queue().is_some());
         }
     }
 

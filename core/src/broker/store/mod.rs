@@ -54,6 +54,7 @@ use crate::broker::history::stream_end::refusal;
 use crate::model::catalogue::Catalogue;
 use crate::model::feed::FeedKey;
 use crate::model::storage::StorageError;
+use crate::model::task_options::Repeat;
 use crate::peer_message::{PeerId, Ticket};
 use crate::settings::Config;
 
@@ -184,8 +185,17 @@ fn refusal_by_feed(bus: &Bus, channel: ChannelId, from: ClientId) -> Option<Curs
 
 /// Reports the result of a batch that the store has retained, unless its channel or the node's session has ended since.
 fn finish_append(bus: &mut Bus, batch: NumberedBatch, result: Result<Cursor, StorageError>) {
+    finish_append_or_repeat(bus, batch, result, None);
+}
+
+fn finish_append_or_repeat(
+    bus: &mut Bus,
+    batch: NumberedBatch,
+    result: Result<Cursor, StorageError>,
+    repeat: Option<Repeat>,
+) {
     if bus.router.outgoing.release(&batch) {
         bus.resume_publishers(batch.channel);
-        bus.report_store(StoreEvent::Stored(batch, result));
+        bus.report_store(StoreEvent::Stored(batch, result, repeat));
     }
 }

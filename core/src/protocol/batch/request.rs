@@ -40,7 +40,7 @@ use crate::users::{Access, NOTHING, Principal};
 /// The work of a delivery to one subscriber, in bytes copied.
 const DELIVERY_WORK: usize = 512;
 
-const NOBODY: Receipt = Receipt { cursor: None, clients: 0, at: None, group: None };
+const NOBODY: Receipt = Receipt { cursor: None, clients: 0, task: None, repeat: None };
 
 #[derive(Debug)]
 enum State {
@@ -333,11 +333,10 @@ impl Batch {
     /// Handles the broker's result for an append. Returns whether pairs that have waited for it can start.
     pub(super) fn on_result(&mut self, io: &mut Io, append: &Append, result: Notification) -> bool {
         match result {
-            Notification::Published { cursor: end, clients } => {
+            Notification::Published { cursor: end, clients, repeat } => {
                 for (pair, cursor) in append.pairs().zip(joining::cursors(end, append.len())) {
-                    let options = self.request.pair(pair).map(|(_, entry)| &entry.message.options);
-                    let (at, group) = options.map_or_default(|options| (options.at(), options.group().cloned()));
-                    self.settle(io, pair, Ok(Receipt { cursor, clients, at, group }));
+                    let task = self.request.pair(pair).and_then(|(_, entry)| entry.message.options.task.clone());
+                    self.settle(io, pair, Ok(Receipt { cursor, clients, task, repeat }));
                 }
             }
             _ if !append.followers.is_empty()
@@ -348,9 +347,12 @@ impl Batch {
             }
             Notification::Refused(refusal) => {
                 let problem = match self.states.get(append.first).zip(self.request.pair(append.first)) {
-                    Some((State::Sent(publisher), (_, entry))) => {
-                        publish_problem(io.broker, publisher.grant.identity(), entry.message.options.task.as_deref(), refusal)
-                    }
+                    Some((State::Sent(publisher), (_, entry))) => publish_problem(
+                        io.broker,
+                        publisher.grant.identity(),
+                        entry.message.options.task.as_deref(),
+                        refusal,
+                    ),
                     _ => refusal.into(),
                 };
                 append.pairs().for_each(|pair| self.settle(io, pair, Err(problem.clone())))

@@ -13,6 +13,7 @@ use crate::api::json_message::JsonMessage;
 use crate::auth::grant::Grant;
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ConnId};
+use crate::model::task_options::{Confirmed, Repeat};
 use crate::protocol::io::Io;
 use crate::protocol::joining::{self, Joiner};
 
@@ -154,13 +155,15 @@ impl Session<'_, '_> {
         operations: &[ChannelOperation],
         end: Option<Cursor>,
         clients: u64,
+        repeat: Option<Repeat>,
         size_max: Option<u64>,
     ) {
         let mut out = BytesMut::with_capacity(operations.len() * RECEIPT_BYTES);
         for (operation, cursor) in operations.iter().zip(joining::cursors(end, operations.len())) {
             let Some(id) = operation.id() else { continue };
             let task = joinable_message(operation).and_then(|message| message.options.task.as_deref());
-            self.client.format.behavior.put_event(&mut out, &Event::receipt(id, cursor, clients, task, size_max));
+            let receipt = Event::Receipt { id, cursor, clients, task: Confirmed::of(task, repeat), size_max };
+            self.client.format.behavior.put_event(&mut out, &receipt);
         }
         if !out.is_empty() {
             self.send_encoded(out.freeze());

@@ -11,7 +11,7 @@ use crate::base::error_code::ErrorCode;
 use crate::codec::events::escape_line_separators;
 use crate::model::presence::Member;
 use crate::model::presence_state::MemberId;
-use crate::model::task_options::TaskOptions;
+use crate::model::task_options::Confirmed;
 
 /// The identity of a connection.
 #[derive(Serialize)]
@@ -151,10 +151,8 @@ pub(super) enum Event<'a> {
         #[serde(serialize_with = "cursor_text")]
         cursor: Option<Cursor>,
         clients: u64,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        group: Option<&'a str>,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        at: Option<u64>,
+        #[serde(flatten)]
+        task: Option<Confirmed<'a>>,
         /// A job or task of at most this size is not refused for its size.
         #[serde(rename = "maxSize", skip_serializing_if = "Option::is_none")]
         size_max: Option<u64>,
@@ -228,19 +226,6 @@ pub(super) enum Event<'a> {
 }
 
 impl<'a> Event<'a> {
-    /// The receipt of a message. It repeats a task's group and `at`, so that the client can verify that they have applied.
-    #[inline]
-    pub(super) fn receipt(
-        id: &'a RawValue,
-        cursor: Option<Cursor>,
-        clients: u64,
-        task: Option<&'a TaskOptions>,
-        size_max: Option<u64>,
-    ) -> Self {
-        let (group, at) = task.map_or((None, None), |task| (task.group.as_deref(), task.wait.until()));
-        Event::Receipt { id, cursor, clients, group, at, size_max }
-    }
-
     pub(super) fn name(&self) -> &'static str {
         match self {
             Event::Hello(_) => "hello",
@@ -327,14 +312,7 @@ mod tests {
                 r#"{"event":"open","id":1,"channel":"room:42","cursor":"q8Zt1LmC-183","resume":"exact","lost":0}"#,
             ),
             (
-                Event::Receipt {
-                    id: id("2"),
-                    cursor: Some(cursor(185)),
-                    clients: 2,
-                    group: None,
-                    at: None,
-                    size_max: None,
-                },
+                Event::Receipt { id: id("2"), cursor: Some(cursor(185)), clients: 2, task: None, size_max: None },
                 r#"{"event":"ok","id":2,"cursor":"q8Zt1LmC-185","clients":2}"#,
             ),
             (Event::Ok { id: id(r#""a""#) }, r#"{"event":"ok","id":"a"}"#),

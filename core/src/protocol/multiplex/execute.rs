@@ -234,8 +234,8 @@ impl Session<'_, '_> {
             (Stage::Subscribing { reply, channel, .. }, Notification::Rejected(rejection)) => {
                 self.fail_on(&reply, &channel, rejection.into());
             }
-            (Stage::Publishing { reply, task, size_max, .. }, Notification::Published { cursor, clients }) => {
-                self.send_receipt(&reply, cursor, clients, task.as_deref(), size_max);
+            (Stage::Publishing { reply, task, size_max, .. }, Notification::Published { cursor, clients, repeat }) => {
+                self.send_receipt(&reply, cursor, clients, task.as_deref(), repeat, size_max);
             }
             (Stage::Publishing { reply: Reply::Batch(operations), publisher, .. }, result)
                 if joining::split_if_refused(self.io, &publisher, operations.len(), &result) =>

@@ -20,7 +20,7 @@ use crate::broker::clients::publishes::Publisher;
 use crate::model::name::ChannelRef;
 use crate::model::pattern::Pattern;
 use crate::model::refusal::PublishError;
-use crate::model::task_options::TaskOptions;
+use crate::model::task_options::{Confirmed, Repeat, TaskOptions};
 use crate::protocol::checked_publish::{Publish, Target, Via, new_message};
 use crate::users::Access;
 
@@ -46,7 +46,7 @@ impl Session<'_, '_> {
             Access::Create(name) if self.io.broker.can_publish_without_channel(&name) => {
                 let client = (super::ID, self.client.conn(), self.client.info.from);
                 match publish.send_without_channel(self.io, client, (&name, &self.client.principal))? {
-                    None => self.send_receipt(&operation.reply, None, 0, None, None),
+                    None => self.send_receipt(&operation.reply, None, 0, None, None, None),
                     Some(publisher) => {
                         let (key, reply) = (publisher.tag.key, Self::take_reply(operation));
                         let channel = ChannelRef::Name(name);
@@ -116,11 +116,14 @@ impl Session<'_, '_> {
         cursor: Option<Cursor>,
         clients: u64,
         task: Option<&TaskOptions>,
+        repeat: Option<Repeat>,
         size_max: Option<u64>,
     ) {
         match reply {
-            Reply::Frame(Some(id)) => self.send(&Event::receipt(id, cursor, clients, task, size_max)),
-            Reply::Batch(operations) => self.send_receipts(operations, cursor, clients, size_max),
+            Reply::Frame(Some(id)) => {
+                self.send(&Event::Receipt { id, cursor, clients, task: Confirmed::of(task, repeat), size_max })
+            }
+            Reply::Batch(operations) => self.send_receipts(operations, cursor, clients, repeat, size_max),
             _ => {}
         }
     }

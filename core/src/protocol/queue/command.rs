@@ -4,7 +4,7 @@ use wrs_storage::protocol::Operation;
 
 use crate::api::options::task::{AT, DELAY};
 use crate::api::options::{Given, Opt, opt, tables};
-use crate::api::queue::{LeaseText, read_extend, read_nack, read_release};
+use crate::api::queue::{LeaseText, read_extend, read_nack, read_pause, read_release};
 use crate::api::{Warnings, task_results};
 use crate::base::duration::{self, DurationError};
 use crate::codec::members;
@@ -63,8 +63,11 @@ fn explain(given: &Given) -> &'static str {
     } else if is_invalid(&opt::LEASE_FOR) {
         let otherwise = r#""for" must be a duration from "1s" to "12h" with a unit, such as "600s" or "1500ms""#;
         about_duration(&opt::LEASE_FOR, otherwise)
-    } else if given.get(&opt::PAUSE).is_on() == Ok(true) {
-        r#""pause" needs a "delay" or an "at""#
+    } else if given.json(&opt::PAUSE).is_some() {
+        match read_pause(given) {
+            Ok(_) => r#""pause" needs a "delay" or an "at""#,
+            Err(_) => r#""pause" must be true, false or "group""#,
+        }
     } else {
         NOT_A_COMMAND
     }

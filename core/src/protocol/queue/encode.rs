@@ -1,4 +1,4 @@
-//! Encodes the tasks and dead letters of work queues as JSON.
+//! Encodes the tasks, dead letters and groups of work queues as JSON.
 
 use std::fmt::{self, Write};
 
@@ -6,12 +6,13 @@ use ::http::StatusCode;
 use bytes::{BufMut, BytesMut};
 use serde_json::{Value, json};
 use wrs_storage::protocol::{
-    Blob, Cursor, DeadReason, Ending, Execution, ListPosition, Task, TaskInfo, TaskList, TaskResult, TaskStatus,
+    Blob, Cursor, DeadReason, Ending, Execution, GroupInfo, GroupList, ListPosition, QueueCounts, Task, TaskInfo,
+    TaskList, TaskResult, TaskStatus,
 };
 
 use crate::api::Response;
 use crate::api::problem::{Problem, default_code};
-use crate::api::queue::{LeaseText, position_text, task_cursor};
+use crate::api::queue::{LeaseText, as_of_text, position_text, task_cursor};
 use crate::codec::meta::MetaRef;
 use crate::codec::{object, trace};
 
@@ -24,6 +25,12 @@ fn put(out: &mut BytesMut, text: fmt::Arguments) {
 pub(super) fn put_text(out: &mut BytesMut, name: &str, value: Option<&str>) {
     if let Some(value) = value {
         put(out, format_args!(r#""{name}":{},"#, Value::from(value)));
+    }
+}
+
+fn put_priority(out: &mut BytesMut, priority: i8) {
+    if priority != 0 {
+        put(out, format_args!(r#""priority":{priority},"#));
     }
 }
 
@@ -49,6 +56,7 @@ pub(super) fn put_task(out: &mut BytesMut, task: &Task) {
         out.put_slice(br#""leaseLost":true,"#);
     }
     put_text(out, "group", task.group.as_deref());
+    put_priority(out, task.priority);
     put_message(out, task.lease.task, task.time, &task.frame);
 }
 
@@ -91,6 +99,7 @@ fn put_execution(out: &mut BytesMut, execution: &Execution) {
 fn put_info(out: &mut BytesMut, task: &TaskInfo, now: u64) {
     put(out, format_args!(r#"{{"state":"{}","#, state_text(task.status)));
     match task.status {
+        TaskStatus::Blocked if let Some(due) = task.placement.due => put(out, format_args!(r#""due":{due},"#)),
         TaskStatus::Ready | TaskStatus::Blocked | TaskStatus::Finished(_) => {}
         TaskStatus::Delayed { remaining_ms } => {
             put(out, format_args!(r#""due":{},"#, now.saturating_add(remaining_ms)))
@@ -104,6 +113,7 @@ fn put_info(out: &mut BytesMut, task: &TaskInfo, now: u64) {
     put_execution(out, &task.execution);
     put(out, format_args!(r#""attempts":{},"#, task.attempts));
     put_text(out, "group", task.group.as_deref());
+    put_priority(out, task.placement.priority);
     put_text(out, "error", task.error.as_deref());
     put_text(out, "stack", task.failure.stack.as_deref());
     put(out, format_args!(r#""failedAt":{},"#, Value::from(task.failure.time)));
@@ -185,6 +195,28 @@ pub(super) fn task(task: &TaskInfo, now: u64) -> Response {
     put_info(&mut out, task, now);
     out.put_u8(b'}');
     Response::json(StatusCode::OK, out)
+}
+
+fn group(group: &GroupInfo) -> Value {
+    let GroupInfo {
+        name,
+        counts: QueueCounts { ready, delayed, leased, dead },
+        blocked,
+        bytes,
+        is_full,
+        is_paused,
+        paused_until,
+    } = group;
+    json!({
+        "group": name, "tasks": group.tasks(), "ready": ready, "delayed": delayed, "blocked": blocked, "leased": leased, "dead": dead,
+        "bytes": bytes, "full": is_full, "paused": is_paused, "pausedUntil": paused_until,
+    })
+}
+
+pub(super) fn groups(list: &GroupList) -> Response {
+    let groups = Value::from_iter(list.groups.iter().map(group));
+    let data = json!({"groups": groups, "complete": list.is_complete, "asOf": as_of_text(list.as_of)});
+    Response::data("Success: the groups.", &data)
 }
 
 /// The user and the event name that a task was added with.

@@ -1,4 +1,4 @@
-//! The HTTP routes of work queues: leases, tasks and dead letters. Most make one request to the store.
+//! The HTTP routes of work queues: leases, tasks, groups and dead letters. Most make one request to the store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use ::http::Method;
 use serde_json::{Value, json};
-use wrs_storage::protocol::{Execution, Failure, Nack, Operation, Refusal, TaskInfo, TaskList, Wait, Written};
+use wrs_storage::protocol::{
+    Execution, Failure, GroupQuery, Nack, Operation, Refusal, TaskInfo, TaskList, Wait, Written,
+};
 
 use super::acks::Acks;
 use super::{CONFIRM_TIMEOUT, add_time, check_command, encode, not_confirmed, tag};
 use crate::api::problem::Problem;
-use crate::api::queue::{QueueAction, QueueCall, QueueRequest, dead_position};
+use crate::api::queue::{Pause, QueueAction, QueueCall, QueueRequest, as_of_text, dead_position, group_of};
 use crate::api::{Response, Warnings, is_guarded, task_results};
 use crate::auth::grant::Intent;
 use crate::base::id::{ChannelId, ConnId};
@@ -22,7 +24,9 @@ use crate::protocol::adapter::NodeEvent;
 use crate::protocol::first_use;
 use crate::protocol::io::Io;
 use crate::protocol::parked::ParkedRequests;
-use crate::protocol::request::{HttpRequest, authenticate, check_group_escapes, is_queue, require_api_token};
+use crate::protocol::request::{
+    HttpRequest, authenticate, check_group_escapes, is_queue, require_api_token, require_group_controls,
+};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
 use crate::users::{Access, Principal};
@@ -58,6 +62,9 @@ enum Purpose {
     /// A bulk cancel or retry that takes several writes, with the number of tasks changed so far. It finishes even without its client.
     Steps(Box<Operation>, u64),
     Acks(Box<Acks>),
+    /// Stores a pause, which is then read back. An earlier one may last longer.
+    Pause(Pause),
+    ReadPause(Pause),
     RetryAll,
     /// Waits until this many retried dead letters have all joined their groups, so that no task that is added after the response
     /// overtakes them.
@@ -111,14 +118,23 @@ pub(super) struct Requests {
 fn success(operation: &Operation) -> &'static str {
     match operation {
         Operation::Ack(_) | Operation::AckWithResult(..) => "Success: the task is done.",
-        Operation::GiveBack { .. } | Operation::Postpone { .. } => "Success: the task is released.",
-        Operation::Discard(_) | Operation::CancelGroup(TaskList::Dead, ..) => "Success: the dead letters are deleted.",
-        Operation::Cancel(_) | Operation::CancelAll(..) | Operation::CancelGroup(..) => CANCELLED,
+        Operation::GiveBack { .. } | Operation::Postpone { .. } | Operation::PostponeGroup { .. } => {
+            "Success: the task is released."
+        }
+        Operation::Discard(_)
+        | Operation::CancelGroup(TaskList::Dead, ..)
+        | Operation::CancelAsOf { list: TaskList::Dead, .. } => "Success: the dead letters are deleted.",
+        Operation::Cancel(_)
+        | Operation::CancelAll(..)
+        | Operation::CancelGroup(..)
+        | Operation::CancelWholeGroup { .. }
+        | Operation::CancelAsOf { .. } => CANCELLED,
         Operation::Resume => "Success: the queue is resumed.",
+        Operation::ResumeGroup(_) => "Success: the group is resumed.",
         Operation::Run(_) => "Success: the task has no delay any more.",
         Operation::Nack(_) => "Success: the attempt is recorded as failed.",
         Operation::Extend { .. } => "Success: the lease is extended.",
-        Operation::Retry(_) | Operation::RetryGroup(..) => RETRIED,
+        Operation::Retry(_) | Operation::RetryGroup(..) | Operation::RetryAsOf { .. } => RETRIED,
         _ => "Success.",
     }
 }
@@ -129,12 +145,50 @@ fn confirmation(operation: &Operation) -> Option<Value> {
         Operation::Postpone { pauses: true, .. } => Some(json!({"pause": true})),
         Operation::Postpone { wait: Wait::Until(at), .. }
         | Operation::Nack(Nack { wait: Some(Wait::Until(at)), .. }) => Some(json!({"at": at})),
+        Operation::PostponeGroup { wait: Wait::Until(at), .. } => Some(json!({"at": at, "pause": "group"})),
+        Operation::PostponeGroup { .. } => Some(json!({"pause": "group"})),
+        Operation::ResumeGroup(ref group) => Some(json!({"group": group, "paused": false, "pausedUntil": null})),
         _ => None,
     }
 }
 
 fn counted(message: &str, count: u64) -> Response {
     Response::data(message, &json!({"count": count}))
+}
+
+/// Returns an object of the fields that have a value.
+fn present<const N: usize>(fields: [(&str, Option<Value>); N]) -> Value {
+    fields.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+}
+
+/// The response to a bulk cancel or retry. It repeats the filters, so that a client can tell that they have applied.
+fn changed(operation: &Operation, count: u64) -> Response {
+    let as_of = match *operation {
+        Operation::CancelAsOf { as_of, .. } | Operation::RetryAsOf { as_of, .. } => Some(as_of),
+        Operation::CancelWholeGroup { as_of, .. } => as_of,
+        _ => None,
+    };
+    let (group, as_of) = (group_of(operation).map(Value::from), as_of.map(|as_of| as_of_text(as_of).into()));
+    Response::data(success(operation), &present([("count", Some(count.into())), ("group", group), ("asOf", as_of)]))
+}
+
+/// The response to a pause, from the description of its queue or group.
+fn paused(Pause { group, duration_ms }: Pause, described: StorageResponse) -> Result<Response, Problem> {
+    let state = match described {
+        StorageResponse::Queue(stats) => stats.activity.map(|queue| (queue.is_paused, queue.paused_until)),
+        StorageResponse::Groups(list) => list.groups.first().map(|group| (group.is_paused, group.paused_until)),
+        _ => None,
+    };
+    // The pause is stored, so a failed read is no refusal.
+    let (is_paused, end) = state.ok_or_else(not_confirmed)?;
+    let message = if group.is_some() { "Success: the group is paused." } else { PAUSED };
+    let data = present([
+        ("group", group.map(Value::from)),
+        ("for", duration_ms.map(Value::from)),
+        ("paused", Some(is_paused.into())),
+        ("pausedUntil", Some(end.into())),
+    ]);
+    Ok(Response::data(message, &data))
 }
 
 /// Asks for one dead letter that a bulk retry or discard has not processed yet.
@@ -174,9 +228,12 @@ fn plan(io: &Io, queue: ChannelId, wanted: QueueRequest, owner: Option<Arc<str>>
         QueueRequest::GetTaskOrRecord(task) => {
             (Purpose::Task { owner, cancels: false }, StorageRequest::GetTaskOrRecord(task))
         }
-        QueueRequest::Pause(None) => (Purpose::Single(PAUSED), StorageRequest::Pause(None)),
-        QueueRequest::Pause(duration_ms) => {
-            (Purpose::Confirming(PAUSED, Box::new(json!({"for": duration_ms}))), StorageRequest::Pause(duration_ms))
+        QueueRequest::ListGroups(query) => (Purpose::Single(""), StorageRequest::Groups(query)),
+        QueueRequest::Pause(pause) => {
+            let Pause { group, duration_ms } = pause.clone();
+            let is_plain = group.is_none() && duration_ms.is_none();
+            let purpose = if is_plain { Purpose::Single(PAUSED) } else { Purpose::Pause(pause) };
+            (purpose, StorageRequest::Pause { group, duration_ms })
         }
         // The user of a task never changes, so it can be checked before the write.
         QueueRequest::Write(Operation::Cancel(task)) if owner.is_some() => {
@@ -184,9 +241,12 @@ fn plan(io: &Io, queue: ChannelId, wanted: QueueRequest, owner: Option<Arc<str>>
         }
         QueueRequest::Write(operation) => {
             let purpose = match operation {
-                Operation::CancelAll(..) | Operation::CancelGroup(..) | Operation::RetryGroup(..) => {
-                    Purpose::Steps(Box::new(operation.clone()), 0)
-                }
+                Operation::CancelAll(..)
+                | Operation::CancelGroup(..)
+                | Operation::RetryGroup(..)
+                | Operation::CancelWholeGroup { .. }
+                | Operation::CancelAsOf { .. }
+                | Operation::RetryAsOf { .. } => Purpose::Steps(Box::new(operation.clone()), 0),
                 Operation::Retry(None) => Purpose::RetryAll,
                 _ if let Some(data) = confirmation(&operation) => {
                     Purpose::Confirming(success(&operation), Box::new(data))
@@ -236,6 +296,10 @@ impl Requests {
         }
         if action == QueueAction::Lease {
             request.check_waiting_request(&io.cx)?;
+        }
+        // This precedes the creation of a queue by a pause.
+        if matches!(wanted, QueueRequest::ListGroups(_) | QueueRequest::Pause(Pause { group: Some(_), .. })) {
+            require_group_controls(io.broker)?;
         }
         let grant = match access {
             Access::Granted(grant) => grant,
@@ -325,7 +389,14 @@ impl Requests {
                 Err(not_confirmed())
             }
             (Purpose::Sweep(_), StorageResponse::Failed(StorageError::Unavailable)) => Err(not_confirmed()),
+            (Purpose::ReadPause(pause), response) => paused(pause, response),
             (_, StorageResponse::Failed(error)) => Err(Problem::storage(error)),
+            (_, StorageResponse::Groups(list)) => Ok(encode::groups(&list)),
+            (Purpose::Pause(pause), StorageResponse::Written(_)) => {
+                let group = pause.group.clone().map(GroupQuery::Named);
+                let request = group.map_or(StorageRequest::DescribeQueue, StorageRequest::Groups);
+                return continue_with(io, Purpose::ReadPause(pause), request);
+            }
             (_, StorageResponse::Tasks(tasks)) => Ok(encode::tasks(&tasks, io.broker.active_keep_ms(channel))),
             (Purpose::List { list, group, limit, steps }, StorageResponse::Listed { tasks, next }) => {
                 let may_continue = list != TaskList::Finished || steps < RECORD_SEARCH_STEPS_MAX;
@@ -352,7 +423,7 @@ impl Requests {
                 return continue_with(io, Purpose::Steps(operation, earlier + count), request);
             }
             (Purpose::Steps(operation, earlier), StorageResponse::Written(Written::Count(count))) => {
-                Ok(counted(success(&operation), earlier + count))
+                Ok(changed(&operation, earlier + count))
             }
             // Even if this request has found no dead letters, an earlier retry may still be in progress.
             (Purpose::RetryAll, StorageResponse::Written(Written::Count(count))) => {

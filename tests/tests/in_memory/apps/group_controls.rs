@@ -23,7 +23,8 @@ impl Jobs {
                 _ => query += &format!("{name}={value}&"),
             }
         }
-        let mut single = body(&self.app.request("POST", &format!("{}/messages?{query}", self.path), token, &headers, "x"));
+        let mut single =
+            body(&self.app.request("POST", &format!("{}/messages?{query}", self.path), token, &headers, "x"));
         let with_options = |mut message: Value| {
             message.as_object_mut().unwrap().extend(options.as_object().unwrap().clone());
             message
@@ -141,7 +142,10 @@ fn the_receipt_of_a_repeat_says_so_and_confirms_only_what_is_stored() {
         assert!(shown[2].is_null() || shown[2] == receipt[field], "{field}: {shown}");
     }
     jobs.publish_everywhere(API_TOKEN, &json!({"key": "plain"}));
-    assert_eq!(jobs.published(API_TOKEN, &json!({"key": "plain", "at": later}), &["repeated", "at"]), json!([true, null]));
+    assert_eq!(
+        jobs.published(API_TOKEN, &json!({"key": "plain", "at": later}), &["repeated", "at"]),
+        json!([true, null])
+    );
     assert_eq!(jobs.counts(), [1, 1, 0, 0]);
 }
 
@@ -190,7 +194,11 @@ fn a_bulk_action_with_as_of_affects_only_the_tasks_that_were_counted() {
                 jobs.settle(task, "nack?dead=true");
             }
             let changed = jobs.ok("POST", &format!("{action}asOf={as_of}{filter}"), "")["data"].take();
-            assert_eq!((pick(&changed, &["count", "asOf"]), jobs.counts()[3]), (json!([1, as_of]), 2), "{action}{filter}");
+            assert_eq!(
+                (pick(&changed, &["count", "asOf"]), jobs.counts()[3]),
+                (json!([1, as_of]), 2),
+                "{action}{filter}"
+            );
         }
         let mut jobs = Jobs::new(json!({"ordered": false}));
         jobs.ok("POST", "/messages?group=g&delay=5s", "due later");
@@ -243,9 +251,14 @@ fn a_paused_group_waits_while_the_others_continue() {
 fn an_empty_or_invalid_group_pauses_and_resumes_nothing() {
     let mut jobs = Jobs::new(json!({}));
     for (action, is_paused) in [("pause", false), ("resume", true)] {
-        for (query, text) in [("?group=", ""), ("?group=a%20b", ""), ("", r#"{"group":""}"#), ("", r#"{"group":null}"#)] {
+        for (query, text) in [("?group=", ""), ("?group=a%20b", ""), ("", r#"{"group":""}"#), ("", r#"{"group":null}"#)]
+        {
             let token = jobs.token.clone();
-            assert_eq!(jobs.call_as(&token, "POST", &format!("/{action}{query}"), text).0, 400, "{action}{query} {text}");
+            assert_eq!(
+                jobs.call_as(&token, "POST", &format!("/{action}{query}"), text).0,
+                400,
+                "{action}{query} {text}"
+            );
         }
         assert_eq!(jobs.ok("GET", "", "")["data"]["paused"], is_paused);
         jobs.ok("POST", "/pause", "");
@@ -312,7 +325,10 @@ fn a_blocked_task_shows_its_due_time() {
     jobs.ok("POST", &format!("/messages?group=g&at={}", rfc_3339(Duration::from_secs(seconds))), "timer");
     jobs.ok("POST", "/messages?group=g", "plain");
     let blocked = jobs.ok("GET", "/tasks?state=blocked", "")["data"].take();
-    assert_eq!([0, 1].map(|index| pick(&blocked[index], &["state", "due"])), [json!(["blocked", seconds * 1_000]), json!(["blocked", null])]);
+    assert_eq!(
+        [0, 1].map(|index| pick(&blocked[index], &["state", "due"])),
+        [json!(["blocked", seconds * 1_000]), json!(["blocked", null])]
+    );
 }
 
 #[test]

@@ -248,16 +248,16 @@ impl Publishes {
             (Verdict::PartlyKnown, _) => bus.notify(tag, Notification::BatchRefused),
             (_, Target::Absent(name, conn)) => {
                 if verdict != Verdict::New || !self.publish_absent(bus, (tag, conn), &name, messages) {
-                    bus.notify(tag, Notification::Published { cursor: None, clients: 0 });
+                    bus.notify(tag, Notification::Published { cursor: None, clients: 0, repeat: None });
                 }
             }
             // Without `resent`, the caller may be repeating its message until somebody gets it, and nobody gets this one.
             (Verdict::Stored(_), _) if claim.as_ref().is_some_and(|claim| claim.strict.is_none()) => {
-                bus.notify(tag, Notification::Published { cursor: None, clients: 0 });
+                bus.notify(tag, Notification::Published { cursor: None, clients: 0, repeat: None });
             }
             (Verdict::Stored(_), Target::Channel(Sender { channel, .. })) if bus.catalogue.get(channel).is_some() => {
                 let (stage, count) = (Stage::Count(None), self.request_count(bus, channel, tag.key));
-                self.pending.insert(tag.key, Pending { adapter: tag.adapter, channel, stage, count });
+                self.pending.insert(tag.key, Pending { adapter: tag.adapter, channel, stage, count, repeat: None });
                 return self.take(tag.key, None);
             }
             (_, Target::Channel(sender)) => {

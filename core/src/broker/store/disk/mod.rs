@@ -209,6 +209,14 @@ impl Disk {
         }
     }
 
+    /// A durable channel was created. Until this node is live, it only learns of those that exist already.
+    pub(super) fn on_channel_created(&mut self, bus: &mut Bus, is_queue: bool) {
+        if is_queue && bus.members().node_of(bus.node_session()).is_some() {
+            self.session.use_format_8(bus);
+        }
+        self.on_control_change(bus);
+    }
+
     /// A channel's settings have changed.
     pub(super) fn on_channel_updated(&mut self, bus: &Bus, channel: ChannelId) {
         if bus.catalogue.storage_keys().contains_key(&channel) {

@@ -78,6 +78,9 @@ impl Disk {
             let options = task_options::convert(bus, channel, &append, frames, &tasks);
             append.set_options(with_keys(options));
             operations::attach_traces(&mut append, &tasks);
+            if task_options::depends_on_format_8(&append) {
+                self.session.use_format_8(bus);
+            }
         } else if let Some(feeds) = operations::feeds(bus.catalogue, channel) {
             let records = records::prepare(bus, &append, &feeds);
             append.set_options(with_keys(AppendOptions { feeds: Some(feeds), records, ..AppendOptions::NONE }));
@@ -162,12 +165,19 @@ impl Disk {
                 ) {
                     self.session.use_format_7(bus);
                 }
+                if matches!(operation, Operation::CancelGroup(..) | Operation::RetryGroup(..)) {
+                    self.session.use_format_8(bus);
+                }
                 return self.write(bus, channel, operations::complete(bus, id, operation), Write::Client(tag));
             }
-            StorageRequest::Pause(None) => {
+            StorageRequest::Pause { group: Some(group), duration_ms } => {
+                let operation = Operation::PauseGroup { settings, group, duration_ms, time: bus.millis() };
+                return self.write(bus, channel, operation, Write::Client(tag));
+            }
+            StorageRequest::Pause { group: None, duration_ms: None } => {
                 return self.write(bus, channel, Operation::Pause(settings), Write::Client(tag));
             }
-            StorageRequest::Pause(Some(duration_ms)) => {
+            StorageRequest::Pause { group: None, duration_ms: Some(duration_ms) } => {
                 self.session.use_format_7(bus);
                 let operation = Operation::PauseFor { settings, duration_ms, time: bus.millis() };
                 return self.write(bus, channel, operation, Write::Client(tag));
@@ -205,6 +215,10 @@ impl Disk {
             }
             StorageRequest::ListTasks { list, group: None, after, limit } => {
                 Request::ListTasks { ticket, channel, list, after, limit }
+            }
+            StorageRequest::Groups(query) => {
+                self.session.use_format_8(bus);
+                Request::Groups { ticket, channel, query }
             }
             StorageRequest::DescribeQueue => Request::DescribeQueues { ticket, channels: vec![channel] },
             StorageRequest::GetTaskOrRecord(task) => Request::GetTaskOrRecord { ticket, channel, task },

@@ -13,16 +13,17 @@ use crate::broker::bus::Bus;
 use crate::broker::bus::interface::{Notification, Tag};
 use crate::broker::history::event::{ConsumerEvent, Extent, MarkerResult, StoreEvent, WatchEvent};
 use crate::broker::history::latest;
-use crate::broker::store::{convert, finish_append};
+use crate::broker::store::{convert, finish_append_or_repeat};
 use crate::model::feed::FeedKey;
 use crate::model::storage::{StorageError, StorageResponse};
+use crate::model::task_options::Repeat;
 use crate::peer_message::{Page, Ticket};
 use crate::telemetry::metrics::{Counter, Limit};
 
 /// Whether a queue must not expire although no client uses it. Unlike other workers, a webhook makes no requests while it waits.
 fn must_not_expire(bus: &Bus, queue: ChannelId, stats: &QueueStats) -> bool {
     let has_backlog = stats.counts.ready + stats.counts.delayed + stats.counts.leased > 0;
-    stats.activity.is_some_and(|activity| activity.is_paused)
+    stats.activity.is_some_and(|activity| activity.is_paused || activity.paused_groups > 0)
         || has_backlog && bus.catalogue.hooks().of(queue).any(|(_, webhook)| !webhook.is_disabled)
 }
 
@@ -48,8 +49,11 @@ impl Disk {
                         && bus.catalogue.is(batch.channel, |channel| channel.is_created_on_use())
                 };
                 let result = result.map_err(|error| if is_replaced(error) { StorageError::Unavailable } else { error });
+                let repeat = if let Ok(Written::Repeated(_, stored)) = result { Some(Repeat { stored }) } else { None };
                 let result = result.and_then(|written| match written {
-                    Written::Appended(end) | Written::Recorded(end, _) => Ok(convert::cursor(end)),
+                    Written::Appended(end) | Written::Recorded(end, _) | Written::Repeated(end, _) => {
+                        Ok(convert::cursor(end))
+                    }
                     Written::Count(_)
                     | Written::Cancelled(..)
                     | Written::Offered(_)
@@ -59,7 +63,7 @@ impl Disk {
                     | Written::TakenOver
                     | Written::Done => Err(StorageError::Unavailable),
                 });
-                finish_append(bus, batch, result);
+                finish_append_or_repeat(bus, batch, result, repeat);
             }
             Write::Client(tag) => {
                 self.respond(bus, tag, result.map_or_else(StorageResponse::Failed, StorageResponse::Written))
@@ -159,6 +163,10 @@ impl Disk {
             | Response::QueuesWithStalls { ticket, .. }
             | Response::QueuesWithFailures { ticket, .. }
             | Response::QueuesWithPauses { ticket, .. }
+            | Response::QueuesAsOf { ticket, .. }
+            | Response::TasksWithPriorities { ticket, .. }
+            | Response::ListedWithPlacements { ticket, .. }
+            | Response::Groups { ticket, .. }
             | Response::Schedules { ticket, .. }
             | Response::LastRuns { ticket, .. }
             | Response::LastRunStates { ticket, .. }
@@ -180,10 +188,18 @@ impl Disk {
     /// Counts the tasks that a write has affected, if it deletes them.
     fn count_deleted_tasks(&self, bus: &mut Bus, number: u64, tasks: u64) {
         let counter = match self.session.operation(number) {
-            Some(Operation::Discard(_) | Operation::CancelGroup(TaskList::Dead, ..)) => Counter::TasksDiscarded,
-            Some(Operation::Cancel(_) | Operation::CancelAll(..) | Operation::CancelGroup(..)) => {
-                Counter::TasksCancelled
-            }
+            Some(
+                Operation::Discard(_)
+                | Operation::CancelGroup(TaskList::Dead, ..)
+                | Operation::CancelAsOf { list: TaskList::Dead, .. },
+            ) => Counter::TasksDiscarded,
+            Some(
+                Operation::Cancel(_)
+                | Operation::CancelAll(..)
+                | Operation::CancelGroup(..)
+                | Operation::CancelWholeGroup { .. }
+                | Operation::CancelAsOf { .. },
+            ) => Counter::TasksCancelled,
             _ => return,
         };
         bus.metrics().increase(counter, tasks);
@@ -246,6 +262,9 @@ impl Disk {
             }
             (Query::Client(tag, _), Response::Listed { tasks, next, .. }) => {
                 return self.respond(bus, tag, StorageResponse::Listed { tasks, next });
+            }
+            (Query::Client(tag, _), Response::Groups { list, .. }) => {
+                return self.respond(bus, tag, StorageResponse::Groups(list));
             }
             (Query::Offsets(channel), Response::Offsets { offsets, .. }) => {
                 return self.on_offsets(bus, channel, Ticket(ticket), offsets);

@@ -18,6 +18,7 @@ use crate::base::boxed_map::{Boxable, BoxedMap};
 use crate::base::id::NodeSession;
 use crate::base::serial_map::SerialMap;
 use crate::base::time::Time;
+use crate::base::versions::GROUP_CONTROLS_SINCE;
 use crate::broker::bus::{Bus, StoreTimer, Timer};
 
 /// How long a request waits for a leader. An election takes less.
@@ -73,6 +74,8 @@ pub(super) struct Session<W, Q: Boxable> {
     reported_clock: u64,
     /// Whether this shard has asked for storage format 7.
     uses_format_7: bool,
+    /// The same for storage format 8.
+    uses_format_8: bool,
 }
 
 impl<W, Q: Boxable> Default for Session<W, Q> {
@@ -89,6 +92,7 @@ impl<W, Q: Boxable> Default for Session<W, Q> {
             uncredited: 0,
             reported_clock: 0,
             uses_format_7: false,
+            uses_format_8: false,
         }
     }
 }
@@ -137,6 +141,9 @@ impl<W, Q: Boxable> Session<W, Q> {
             if self.uses_format_7 {
                 send(bus, leader, Request::UseFormat7);
             }
+            if std::mem::take(&mut self.uses_format_8) {
+                self.use_format_8(bus);
+            }
         }
         self.reported_clock = 0;
         self.report_clock(bus);
@@ -162,6 +169,15 @@ impl<W, Q: Boxable> Session<W, Q> {
         if !self.uses_format_7 {
             self.uses_format_7 = true;
             send(bus, self.leader, Request::UseFormat7);
+        }
+    }
+
+    /// Asks for storage format 8 before all later requests, if every node supports it. That ends the chance of a rollback to 0.11, so only
+    /// a new queue asks for it, or a request whose result depends on it.
+    pub(super) fn use_format_8(&mut self, bus: &mut Bus) {
+        if !self.uses_format_8 && bus.all_support(GROUP_CONTROLS_SINCE) {
+            self.uses_format_8 = true;
+            send(bus, self.leader, Request::UseFormat8);
         }
     }
 

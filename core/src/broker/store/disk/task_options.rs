@@ -14,9 +14,10 @@ use crate::broker::history::request::BatchTasks;
 use crate::codec::frame;
 use crate::model::task_options::TaskOptions;
 
-/// Returns the group that the tasks count towards if a user has added them without one, in a queue with `groupSize`.
+/// Returns the group that the tasks count towards if a user has added them without one, in a queue that is unordered or has
+/// `groupSize`.
 fn owner(bus: &Bus, queue: ChannelId, frames: &[u8]) -> Option<String> {
-    bus.catalogue.channel(queue)?.queue_features()?.group_size?;
+    bus.catalogue.channel(queue)?.queue_features().filter(|queue| queue.is_unordered || queue.group_size.is_some())?;
     let ([user, ..], ..) = frame::annotated(frames).next()?;
     let user = str::from_utf8(user).ok().filter(|user| !user.is_empty())?;
     Some(bus.common.group_of_user(user))
@@ -50,6 +51,9 @@ pub(super) fn convert(
     }
 
     let mut options = AppendOptions::NONE;
+    if tasks.clone().any(|task| task.priority != 0) {
+        options.priorities = tasks.clone().map(|task| task.priority).collect();
+    }
     if !given.author.is_backend {
         options.owner = owner(bus, queue, frames);
     }
@@ -68,4 +72,11 @@ pub(super) fn convert(
         options.terms = TaskTerms::new(tasks.zip(&append.messages).map(terms).collect(), &options.groups);
     }
     options
+}
+
+/// Whether a rule of storage format 8 concerns these tasks: one about groups, about users, or about the receipt of a repeat.
+pub(super) fn depends_on_format_8(append: &Append) -> bool {
+    let AppendOptions { keys, strict, groups, owner, .. } = append.options();
+    let is_numbered = strict.as_ref().is_some_and(|strict| strict.numbered.is_some());
+    !groups.is_empty() || owner.is_some() || !keys.is_empty() || append.key.is_some() && !is_numbered
 }

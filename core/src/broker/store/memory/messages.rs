@@ -51,7 +51,7 @@ impl Memory {
             LinkMessage::Committed { channel, number, end, .. } => {
                 let batch = bus.take_confirmed(channel, number);
                 let event = batch.map(|batch| {
-                    StoreEvent::Stored(NumberedBatch { channel, number, batch, copied_bytes: 0 }, Ok(end))
+                    StoreEvent::Stored(NumberedBatch { channel, number, batch, copied_bytes: 0 }, Ok(end), None)
                 });
                 return LinkMessageOutcome { event, full: None };
             }

@@ -25,6 +25,7 @@ use crate::model::presence::Member;
 use crate::model::presence_state::MemberId;
 use crate::model::refusal::{PublishError, SizeLimit};
 use crate::model::storage::StorageError;
+use crate::model::task_options::Confirmed;
 use crate::protocol::multiplex::event::{ChannelResult, Event, Failure, Hello, Start, User};
 use crate::protocol::multiplex::fixtures::{cursor, id};
 
@@ -152,7 +153,7 @@ fn multiplexed(format: &'static Format, channel: &str) -> Value {
         Open { id: None, channel, start: start() },
         Ok { id: unknown_id },
         Login { id: unknown_id, user: "ada" },
-        Receipt { id: unknown_id, cursor: Some(cursor(2)), clients: 1, group: Some("a"), at: Some(TIME), size_max: Some(10) },
+        Receipt { id: unknown_id, cursor: Some(cursor(2)), clients: 1, task: Some(Confirmed { group: Some("a"), at: Some(TIME), ..Confirmed::default() }), size_max: Some(10) },
         Reply { id: unknown_id, payload: b"{}" },
         Error { id: None, channel: Some(channel), failure: Failure::new(&problem) },
         Warning { message: "The field \"x\" is unknown and was ignored." },

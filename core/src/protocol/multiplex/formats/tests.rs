@@ -152,7 +152,7 @@ fn socketcluster_has_packets_only_for_responses_and_kick_outs() {
     let problem = Problem::forbidden("No.").coded(ErrorCode::MayNotSend);
     let error = |id| Event::Error { id, channel: None, failure: Failure::new(&problem) };
     assert_eq!(
-        packet(&encode(Event::Receipt { id, cursor: None, clients: 1, group: None, at: None, size_max: None })),
+        packet(&encode(Event::Receipt { id, cursor: None, clients: 1, task: None, size_max: None })),
         json!({"rid": 3})
     );
     assert_eq!(

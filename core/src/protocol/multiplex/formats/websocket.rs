@@ -18,7 +18,7 @@ pub(super) static FORMAT: Format = Format { is_direct: true, ..Format::new(Trans
 #[derive(Debug)]
 struct WebSocket;
 
-/// Appends the frame of an [`Event::Receipt`] without a group or an `at`. `id` is JSON.
+/// Appends the frame of an [`Event::Receipt`] that confirms no option of a task. `id` is JSON.
 fn put_receipt(out: &mut BytesMut, id: &str, cursor: Option<Cursor>, clients: u64, size_max: Option<u64>) {
     const ID: &[u8] = br#"{"event":"ok","id":"#;
     const CURSOR: &[u8] = br#","cursor":"#;
@@ -49,7 +49,7 @@ impl Behavior for WebSocket {
 
     fn put_event(&self, out: &mut BytesMut, event: &Event) {
         // Every publish gets one, and a general encoding needs a second buffer.
-        if let Event::Receipt { id, cursor, clients, group: None, at: None, size_max } = *event
+        if let Event::Receipt { id, cursor, clients, task: None, size_max } = *event
             && id.get().is_ascii()
         {
             return put_receipt(out, id.get(), cursor, clients, size_max);
