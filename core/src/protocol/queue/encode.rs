@@ -28,7 +28,7 @@ pub(super) fn put_text(out: &mut BytesMut, name: &str, value: Option<&str>) {
     }
 }
 
-fn put_priority(out: &mut BytesMut, priority: i8) {
+pub(super) fn put_priority(out: &mut BytesMut, priority: i8) {
     if priority != 0 {
         put(out, format_args!(r#""priority":{priority},"#));
     }

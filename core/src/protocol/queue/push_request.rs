@@ -30,6 +30,7 @@ fn signed(hook: &Hook, task: &Task, millis: u64) -> UrlRequest {
         put_head(&mut body, "task", task.time);
         body.put_slice(format!(r#"{{"attempt":{},"#, task.attempt).as_bytes());
         encode::put_text(&mut body, "group", task.group.as_deref());
+        encode::put_priority(&mut body, task.priority);
         encode::put_message(&mut body, task.lease.task, task.time, &task.frame);
         body.put_u8(b'}');
         return hook.signed_request(id, body, millis);
