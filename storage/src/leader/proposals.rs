@@ -56,7 +56,13 @@ pub(super) fn write_bytes(write: &Write) -> usize {
         Operation::Schedule(change) => protocol::encoded_len(change),
         Operation::Import(import) => protocol::encoded_len(import),
         Operation::AckWithResult(_, result) => result.bytes(),
-        Operation::CancelGroup(_, group, _) | Operation::RetryGroup(group, _) => group.len(),
+        Operation::CancelGroup(_, group, _)
+        | Operation::RetryGroup(group, _)
+        | Operation::CancelWholeGroup { group, .. }
+        | Operation::CancelAsOf { group: Some(group), .. }
+        | Operation::RetryAsOf { group: Some(group), .. }
+        | Operation::PauseGroup { group, .. }
+        | Operation::ResumeGroup(group) => group.len(),
         Operation::Reported(tasks) => tasks.len() * ITEM_BYTES,
         Operation::Copied(sources) => sources.len() * ITEM_BYTES,
         Operation::Release(leases) => leases.len() * (ITEM_BYTES + size_of::<Lease>()),

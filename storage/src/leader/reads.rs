@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::machine::Selection;
-use crate::protocol::{ChannelKey, Cursor, ListPosition, ScheduleQuery, ShardAddr, Wanted};
+use crate::protocol::{ChannelKey, Cursor, GroupQuery, ListPosition, ScheduleQuery, ShardAddr, Wanted};
 
 /// The most reads that one shard may have waiting.
 const READS_MAX: usize = 1 << 18;
@@ -30,6 +30,7 @@ pub(super) enum Query {
         after: Option<ListPosition>,
         limit: u32,
     },
+    Groups(GroupQuery),
     Task(Cursor),
     TaskOrRecord(Cursor),
     /// Describes these channels, and ignores `Read::channel`.

@@ -151,7 +151,9 @@ impl Leader {
             Request::ReportClock(millis) => self.clock_offset.on_report(from.session, millis),
             Request::Schedules { ticket, query } => read(ticket, ChannelKey(0), Query::Schedules(query)),
             // The next poll sets the clock, which makes the switch.
-            Request::UseFormat7 => self.format = FORMAT_7,
+            Request::UseFormat7 => self.format = self.format.max(FORMAT_7),
+            Request::UseFormat8 => self.use_format(8, Command::UseFormat8),
+            Request::Groups { ticket, channel, query } => read(ticket, channel, Query::Groups(query)),
             Request::LastRuns { ticket, schedules } => read(ticket, ChannelKey(0), Query::LastRuns(schedules)),
             Request::CancelTake { ticket, .. } => self.takes.cancel(from, ticket, &mut self.outbox),
             Request::Credit { bytes } => {
@@ -293,6 +295,7 @@ impl Leader {
                 let (tasks, next) = machine.list_tasks(map, channel, (selection, after), limit, time)?;
                 Response::listed(ticket, tasks, next)
             }
+            Query::Groups(query) => Response::Groups { ticket, list: machine.task_groups(map, channel, query, time)? },
             Query::Task(task) => {
                 Response::listed(ticket, Vec::from_iter(machine.task(map, channel, task, time)?), None)
             }

@@ -8,13 +8,13 @@ use super::header::{Content, Header};
 use super::history::MESSAGE_CHARGE;
 use super::idempotency::KEY_CHARGE;
 use super::map::Result;
-use super::queue::{AddedRun, NamedRow, ScheduleRow, TaskParts, stored_schedules};
+use super::queue::{AddedRun, NamedRow, RECEIPT_CHARGE, ScheduleRow, TaskParts, stored_schedules};
 use super::sessions::Outcome;
 use super::update::Update;
 use super::{feeds, groups};
 use crate::protocol::{
-    Append, AppendOptions, Feeds, ForbiddenSchedules, Offer, Offered, Publisher, PublisherRecord, Refusal, RunOffer,
-    ScheduledRun, ShardAddr, StrictKeys, Verdict, Written,
+    Append, AppendOptions, Feeds, ForbiddenSchedules, GroupRun, Offer, Offered, Publisher, PublisherRecord, Refusal,
+    RunOffer, ScheduledRun, ShardAddr, StrictKeys, Verdict, Written,
 };
 
 /// What a write needs to know beyond its channel.
@@ -173,6 +173,11 @@ impl Header {
             .transpose()?;
         match self.check_keys(update, append.key, options, record.as_ref())? {
             Verdict::New => {}
+            Verdict::Stored(offset) if let (Content::Queue(queue), true) = (&self.content, update.has_format_8) => {
+                let group = GroupRun::expand(&options.groups).take(append.messages.len()).last().flatten();
+                let terms = if numbered.is_some() { None } else { queue.stored_terms(update, offset, group)? };
+                return Ok(Ok(Written::Repeated(update.cursor(offset), terms)));
+            }
             Verdict::Stored(offset) => return Ok(Ok(Written::Appended(update.cursor(offset)))),
             Verdict::PartlyKnown => return Ok(Err(Refusal::KeyUsed)),
             Verdict::Unknown => return Ok(Err(Refusal::OutcomeUnknown)),
@@ -181,6 +186,9 @@ impl Header {
         let key = if numbered.is_some() { None } else { append.key };
         let mut content = if self.content == Content::Empty { Content::new(append.settings) } else { self.content };
         let is_bare_close = append.closes && append.messages.len() == 1;
+        let has_receipts =
+            update.has_format_8 && (key.is_some() || !keys.is_empty()) && matches!(content, Content::Queue(_));
+        let receipts = if has_receipts { tasks.receipts(append.messages.len(), key.is_some()) } else { Vec::new() };
         let check_room = |charge: u64| {
             let header = Header { content, charged: self.charged, ..Header::default() };
             let creation = header.total_charge() - self.total_charge();
@@ -196,7 +204,10 @@ impl Header {
             Content::History(_) => {
                 check_room(append.messages.iter().map(|message| MESSAGE_CHARGE + message.frame.0.len() as u64).sum())
             }
-            Content::Queue(queue) => queue.admit(update, &append.messages, tasks)?.map_or_else(Some, check_room),
+            Content::Queue(queue) => {
+                let with_receipts = |charge| check_room(charge + receipts.len() as u64 * RECEIPT_CHARGE);
+                queue.admit(update, &append.messages, tasks)?.map_or_else(Some, with_receipts)
+            }
             Content::Empty | Content::Deleted { .. } => Some(Refusal::Deleted),
         };
         if let Some(refusal) = refusal {
@@ -212,7 +223,10 @@ impl Header {
                 let Append { time, messages, .. } = append;
                 origin.effects.push(Effect::Appended { channel, before, publisher, time, messages });
             }
-            Content::Queue(queue) => queue.append(update, &append, tasks)?,
+            Content::Queue(queue) => {
+                queue.append(update, &append, tasks)?;
+                receipts.into_iter().try_for_each(|(index, terms)| queue.put_receipt(update, first + index, terms))?;
+            }
             _ => {}
         }
         self.content = content;

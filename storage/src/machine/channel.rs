@@ -8,13 +8,13 @@ use super::header::{Content, Header, History, Queue};
 use super::keys::{Key, Space};
 use super::map::{Direction, Result};
 use super::page::Reader;
-use super::queue::{ErrorRoom, Selection, Sweep};
+use super::queue::{ErrorRoom, GroupId, Selection, Sweep};
 use super::sessions::Outcome;
 use super::spans::Spans;
 use super::update::{Update, effort};
 use super::wall_clock::Due;
 use super::{feeds, offsets};
-use crate::protocol::{Operation, Refusal, Settings, Wait, Written};
+use crate::protocol::{Operation, Refusal, Settings, TaskList, Wait, Written};
 
 /// How long writes to a deleted channel are refused. By then, no shard has a pending write to it.
 pub(super) const DELETED_MS: u64 = 3_600_000;
@@ -86,6 +86,24 @@ impl Header {
                 }
                 Ok(outcome)
             }
+            Operation::PostponeGroup { lease, wait, time } => {
+                queue.give_back_and_pause_group(update, lease, update.wall_clock.due(wait, time, update.now.time))
+            }
+            Operation::PauseGroup { settings, group, duration_ms, time } => {
+                let end = duration_ms.map(|millis| update.wall_clock.due(Wait::For(millis), time, update.now.time));
+                self.pause_group(update, settings, &group, end)
+            }
+            Operation::ResumeGroup(group) => queue.resume_group(update, GroupId::of(&group)).map(done),
+            Operation::CancelWholeGroup { group, as_of, progress } => {
+                queue.cancel_whole_group(update, GroupId::of(&group), as_of, progress)
+            }
+            Operation::CancelAsOf { list, group, as_of, progress } => {
+                queue.sweep_as_of(update, Selection::new(list, group.as_deref()), Sweep::Discard, as_of, progress)
+            }
+            Operation::RetryAsOf { group, as_of, progress } => {
+                let selection = Selection::new(TaskList::Dead, group.as_deref());
+                queue.sweep_as_of(update, selection, Sweep::Retry, as_of, progress)
+            }
             Operation::Cancel(task) => queue.cancel(update, task),
             Operation::CancelAll(list, progress) => queue.cancel_all(update, list.into(), progress),
             Operation::CancelGroup(list, group, progress) => {
@@ -119,6 +137,20 @@ impl Header {
             queue.pause(update, end);
         }
         Ok(Written::Done)
+    }
+
+    fn pause_group(
+        &mut self,
+        update: &mut Update,
+        settings: Settings,
+        group: &str,
+        end: Option<Due>,
+    ) -> Result<Outcome> {
+        if self.content == Content::Empty {
+            self.content = Content::new(settings);
+        }
+        let Content::Queue(queue) = &mut self.content else { return Ok(Ok(Written::Done)) };
+        queue.pause_group(update, GroupId::of(group), end)
     }
 
     /// Does a step of the work that is due, and sets the timer for the rest.

@@ -67,6 +67,8 @@ pub(crate) enum Command {
     UseFormat6,
     /// Switches the store to format 7, which includes the earlier formats, and sets its wall clock if the leader knows the time.
     SetClock(Option<ClockReading>),
+    /// Switches the store to format 8, which includes the earlier formats.
+    UseFormat8,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -11,7 +11,7 @@ use super::clock::Moment;
 use super::failure_streak::FailureStreak;
 use super::rows;
 use super::throttle::Throttle;
-use super::wall_clock::Due;
+use super::wall_clock::{Due, WallClock};
 use crate::protocol::{Kind, QueueCounts, QueueOptions, QueueSettings, QueueTotals, Settings, Size};
 
 /// What a channel is charged for its header and its timer.
@@ -110,6 +110,9 @@ pub(super) struct Queue {
     /// Also stored after the header.
     #[serde(skip)]
     pub(super) sharing: QueueSharing,
+    /// Also stored after the header.
+    #[serde(skip)]
+    pub(super) grouping: QueueGrouping,
 }
 
 /// The part of a queue that format 7 has added. It uses 0 rather than options, because every write copies and compares it.
@@ -117,32 +120,56 @@ pub(super) struct Queue {
 pub(super) struct QueueSharing {
     /// Nothing is due on the wall clock before this time in milliseconds since 1970. It is 0 if nothing waits for that clock.
     pub(super) alarm: u64,
-    /// The latest [`Due`] of a timed pause on each of the two clocks, or 0. Which of them comes later depends on the steps of the wall
-    /// clock, so the pause lasts until both have passed.
-    pause_ends: [u64; 2],
+    pub(super) pause_ends: PauseEnds,
     /// It never changes. See `queue/unordered`.
     pub(super) is_unordered: bool,
     /// In an unordered queue, the round of the last task that was leased.
     pub(super) round: u64,
     pub(super) group_size: Option<NonZeroU32>,
-    /// The tasks from this offset on count towards the sizes of their groups. It is 0 until the queue has had a `group_size`.
+    /// The tasks from this offset on count towards the sizes of their groups. It is 0 until the queue has had a `group_size`. A complete
+    /// census replaces these sizes.
     pub(super) counted_from: u64,
 }
 
-impl QueueSharing {
-    /// It is empty unless the queue has a pause that ends by itself.
-    pub(super) fn pause_ends(&self) -> impl Iterator<Item = Due> + use<> {
-        self.pause_ends.into_iter().filter(|end| *end > 0).map(Due)
+/// The part of a queue that format 8 has added.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(super) struct QueueGrouping {
+    /// The first offset that was added in format 8, or will be. It is 0 until the queue has started its census.
+    pub(super) first_offset: u64,
+    /// The tasks from this offset on are in the census. See `queue/census`.
+    pub(super) census_from: u64,
+    /// The number of tasks in the rank index, and of those with a negative priority. See `queue/priorities`.
+    pub(super) ranked: u32,
+    pub(super) negative: u32,
+    /// It includes the groups whose tasks are still returning from a pause.
+    pub(super) paused_groups: u32,
+    /// Whether the queue may have rows of `queue/receipts`.
+    pub(super) has_receipts: bool,
+}
+
+/// The latest [`Due`] of a timed pause on each of the two clocks, or 0. Which of them comes later depends on the steps of the wall clock,
+/// so the pause lasts until both have passed. It is empty unless the pause ends by itself.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(super) struct PauseEnds([u64; 2]);
+
+impl PauseEnds {
+    pub(super) fn iter(self) -> impl Iterator<Item = Due> {
+        self.0.into_iter().filter(|end| *end > 0).map(Due)
     }
 
-    pub(super) fn add_pause_end(&mut self, end: Due) {
-        let [on_log_time, on_wall_clock] = &mut self.pause_ends;
+    pub(super) fn is_empty(self) -> bool {
+        self == PauseEnds::default()
+    }
+
+    pub(super) fn add(&mut self, end: Due) {
+        let [on_log_time, on_wall_clock] = &mut self.0;
         let latest = if end.is_wall_time() { on_wall_clock } else { on_log_time };
         *latest = end.0.max(*latest);
     }
 
-    pub(super) fn clear_pause_ends(&mut self) {
-        self.pause_ends = [0; 2];
+    /// Returns when the pause ends, in milliseconds since 1970.
+    pub(super) fn wall_time(self, clock: &WallClock) -> Option<u64> {
+        self.iter().filter_map(|end| clock.wall_time(end)).max()
     }
 }
 
@@ -180,7 +207,8 @@ pub(super) struct QueueExtra {
     pub(super) blocked: u64,
     /// The number of dead letters that have yet to be reported to another channel.
     pub(super) unreported: u64,
-    /// Whether new leases get a sequence number. A cancellation of many tasks uses it to spare those that were leased after it began.
+    /// Whether new leases get a sequence number, as all do from format 8 on. A cancellation of many tasks uses it to spare those that were
+    /// leased after it began.
     pub(super) numbers_leases: bool,
 }
 
@@ -262,7 +290,8 @@ impl Header {
     /// Whether the channel has nothing but settings.
     pub(super) fn is_only_configured(&self) -> bool {
         let is_configured = self.revision() > 0 || self.queue_tracking().keep_ms > 0;
-        is_configured && self.last() == 0 && self.charged == 0 && !self.queue_controls().throttle.is_paused()
+        let is_paused = self.queue_controls().throttle.is_paused() || self.queue_grouping().paused_groups > 0;
+        is_configured && self.last() == 0 && self.charged == 0 && !is_paused
     }
 
     pub(super) fn revision(&self) -> u32 {
@@ -312,6 +341,10 @@ impl Header {
 
     pub(super) fn queue_sharing(&self) -> QueueSharing {
         if let Content::Queue(queue) = &self.content { queue.sharing } else { QueueSharing::default() }
+    }
+
+    pub(super) fn queue_grouping(&self) -> QueueGrouping {
+        if let Content::Queue(queue) = &self.content { queue.grouping } else { QueueGrouping::default() }
     }
 
     /// The channel's entry in the index of alarms.

@@ -4,7 +4,7 @@
 use serde::Deserialize;
 
 use super::failure_streak::FailureStreak;
-use super::header::{Content, Header, Queue, QueueControls, QueueExtra, QueueSharing, QueueTracking};
+use super::header::{Content, Header, Queue, QueueControls, QueueExtra, QueueGrouping, QueueSharing, QueueTracking};
 use super::key_log::KeyLog;
 use super::keys::{Key, Space};
 use super::map::{Map, Result};
@@ -28,6 +28,8 @@ struct Stored {
     failures: FailureStreak,
     #[serde(deserialize_with = "rows::trailing_or_default")]
     sharing: QueueSharing,
+    #[serde(deserialize_with = "rows::trailing_or_default")]
+    grouping: QueueGrouping,
 }
 
 fn key(channel: ChannelKey) -> Key {
@@ -39,12 +41,16 @@ pub(super) fn encode(key: &[u8], header: &Header, key_log: &KeyLog) -> Result<Bo
     // An optional field can be omitted only if nothing follows it.
     let start = (Header { extension: None, ..*header }, header.extension, extra);
     let key_log = Some(key_log).filter(|key_log| key_log.len() > 0);
+    let grouping = Some(header.queue_grouping()).filter(|grouping| *grouping != QueueGrouping::default());
     if header.removed() > 0 {
         rows::encode(key, &(start, key_log, None::<QueueControls>, Some(header.removed())), &[])
-    } else if header.queue_sharing() != QueueSharing::default() {
+    } else if header.queue_sharing() != QueueSharing::default() || grouping.is_some() {
         let end = (Some(header.queue_controls()), None::<u64>, Some(header.queue_tracking()));
         let newest = (Some(header.queue_tracking().failures), Some(header.queue_sharing()));
-        rows::encode(key, &(start, key_log, end, newest), &[])
+        match grouping {
+            None => rows::encode(key, &(start, key_log, end, newest), &[]),
+            Some(_) => rows::encode(key, &(start, key_log, end, newest, grouping), &[]),
+        }
     } else if header.queue_tracking() != QueueTracking::default() {
         let end = (Some(header.queue_controls()), None::<u64>, Some(header.queue_tracking()));
         match header.queue_tracking().failures {
@@ -63,12 +69,12 @@ pub(super) fn encode(key: &[u8], header: &Header, key_log: &KeyLog) -> Result<Bo
 }
 
 pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<(Header, KeyLog)> {
-    let (Stored { mut header, extra, key_log, controls, removed, tracking, failures, sharing }, _) =
+    let (Stored { mut header, extra, key_log, controls, removed, tracking, failures, sharing, grouping }, _) =
         rows::decode(key, value)?;
     let tracking = QueueTracking { failures, ..tracking };
     match &mut header.content {
         Content::Queue(queue) => {
-            *queue = Queue { extra: extra.unwrap_or_default(), controls, tracking, sharing, ..*queue }
+            *queue = Queue { extra: extra.unwrap_or_default(), controls, tracking, sharing, grouping, ..*queue }
         }
         Content::History(history) => history.removed = removed,
         Content::Empty | Content::Deleted { .. } => {}

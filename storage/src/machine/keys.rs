@@ -39,6 +39,7 @@ pub(super) enum Space {
     ScheduleDefinitions = 21,
     ScheduleTimers = 22,
     SchedulesByTime = 23,
+    Census = 31,
 }
 
 impl Space {
@@ -68,6 +69,14 @@ pub(super) enum Table {
     EarlierLogs = 15,
     Schedules = 16,
     GroupSizes = 17,
+    GroupTotals = 18,
+    Members = 19,
+    GroupsBySize = 20,
+    GroupPauses = 21,
+    PauseAgenda = 22,
+    Ranks = 23,
+    LatestTasks = 24,
+    Receipts = 25,
     FeedPositions = 32,
     FeedLag = 33,
 }

@@ -17,8 +17,9 @@
 //! | 5 | `Command::UseFormat5`, or the first operation that needs it | Schedules outside their queues, the records of finished tasks, the wall clock, and whether a task's previous lease was lost |
 //! | 6 | `Command::UseFormat6` | The record of a finished task replaces older ones even if the records exceed their room. An append of tasks with differing delays needs this format, but writes the same rows as single appends. |
 //! | 7 | `Command::SetClock`, or the first operation that needs it | Delays and pauses on the wall clock, unordered queues, the sizes of groups, and stored schedules |
+//! | 8 | `Command::UseFormat8`, or the first operation that needs it | The census of groups, their pauses and their limit in bytes, priorities, superseded tasks, the turns of owners, and the receipts of repeats |
 //!
-//! A format extends an existing row only by optional last fields. Shards request format 6, and format 7 once it is needed. The rules of
+//! A format extends an existing row only by optional last fields. Shards request format 6, format 7 once it is needed, and format 8 once every node has it. The rules of
 //! the earlier formats remain, because replicas replay a log from different checkpoints and must reach identical rows.
 //!
 //! *Log time* is the replicated clock in the entries. A *generation* ends with each recovery of the store, which ends all leases.
@@ -53,6 +54,14 @@
 //! | 5, channel, 15, generation | the last offset that has survived a restore or a recovery: see `earlier_logs` | |
 //! | 5, channel, 16, digest | `queue::schedules::ScheduleRow` | |
 //! | 5, channel, 17, digest | the number of a group's tasks: see `queue::group_sizes` | |
+//! | 5, channel, 18, digest | `queue::census::GroupTotals` | |
+//! | 5, channel, 19, digest, offset | none: the tasks of a group | |
+//! | 5, channel, 20, inverted size, digest | none: the groups, largest first | |
+//! | 5, channel, 21, digest | `queue::group_pauses::PauseRow` | |
+//! | 5, channel, 22, `wall_clock::Due`, digest | none: the pauses by their next step | |
+//! | 5, channel, 23, digest, rank | offset: see `queue::priorities` | |
+//! | 5, channel, 24, digest, identity | `queue::successors::Latest` | |
+//! | 5, channel, 25, offset | `queue::receipts::ReceiptRow` | |
 //! | 5, feed, 32, channel | `feeds::Position`: a source with waiting messages | its name |
 //! | 5, feed, 33 | the number of waiting messages | |
 //! | 7, channel | its label: queues that have such dead letters | |
@@ -72,6 +81,7 @@
 //! | 21, start of the name, digest | `queue::schedules::stored::DefinitionRow` | |
 //! | 22, digest | `queue::schedules::stored::TimerRow` | |
 //! | 23, time, digest | a stored schedule's name, by its next and by its last offer | |
+//! | 31 | the first channel that may have yet to start its census | |
 //!
 //! The rows that start with 1, 2, 3, 9 and 15 change with almost every write, so they are kept in memory and written by `flush`.
 //!

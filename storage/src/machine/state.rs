@@ -18,7 +18,7 @@ use super::queue::{ScheduleImport, stored_schedules};
 use super::removals::MergedRemovals;
 use super::serials::Serials;
 use super::sessions::{Admission, Outcome, Sessions};
-use super::summary::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6, FORMAT_7, FORMAT_WITH_KEY, Summary, Totals};
+use super::summary::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6, FORMAT_7, FORMAT_8, FORMAT_WITH_KEY, Summary, Totals};
 use super::task_records::{StoreUsage, TaskRecords};
 use super::timers::Timers;
 use super::update::{Update, step_rows};
@@ -33,6 +33,7 @@ mod alarms;
 mod queues;
 mod records;
 mod schedules;
+mod task_groups;
 
 pub(crate) use queues::Backlog;
 
@@ -77,6 +78,8 @@ pub(crate) struct Machine {
     schedule_import: ScheduleImport,
     task_records: TaskRecords,
     wall_clock: WallClock,
+    /// The queues from this channel on may have yet to start their census.
+    unvisited: Option<ChannelKey>,
     /// The limit for the stored bytes in the entry that is being applied.
     bytes_max: u64,
 }
@@ -103,6 +106,7 @@ impl Machine {
             schedule_import: ScheduleImport::open(map)?,
             task_records: TaskRecords::open(map)?,
             wall_clock: WallClock::open(map)?,
+            unvisited: task_groups::first_unvisited(map)?,
             bytes_max: 0,
         })
     }
@@ -182,6 +186,7 @@ impl Machine {
             Command::UseFormat5 => self.format = self.format.max(FORMAT_5),
             Command::UseFormat6 => self.format = self.format.max(FORMAT_6),
             Command::SetClock(reading) => self.set_clock(map, reading)?,
+            Command::UseFormat8 => self.use_format_8(map)?,
         }
         Ok(())
     }
@@ -195,6 +200,7 @@ impl Machine {
         if self.schedule_import.is_running() {
             self.schedule_import.step(map)?;
         }
+        self.visit_older_queues(map, effects)?;
         let mut budget = step_rows();
         while let Some((due, channel)) = self.timers.next().filter(|(due, _)| *due <= self.now && budget > 0) {
             budget = self.update(map, channel, effects, |header, update, _| {
@@ -219,9 +225,10 @@ impl Machine {
     ) -> Result<()> {
         let admission = self.sessions.admit(from, &write, self.now.time);
         let Write { number, channel, operation, .. } = write;
-        if self.format < FORMAT_7 {
+        if self.format < FORMAT_8 {
             match operation.format() {
-                FORMAT_7 => self.set_clock(map, None)?,
+                FORMAT_8 => self.use_format_8(map)?,
+                FORMAT_7 if self.format < FORMAT_7 => self.set_clock(map, None)?,
                 format => self.format = self.format.max(format),
             }
         }
@@ -235,6 +242,9 @@ impl Machine {
             }
             Admission::Repeat(Ok(Written::Recorded(end, feeds))) => {
                 Ok(Written::Recorded(self.now.cursor(channel, end.offset), feeds))
+            }
+            Admission::Repeat(Ok(Written::Repeated(end, terms))) => {
+                Ok(Written::Repeated(self.now.cursor(channel, end.offset), terms))
             }
             Admission::Repeat(result) => result,
             Admission::New => {
@@ -270,6 +280,9 @@ impl Machine {
             // The retry of a publish from before a restore gets the cursor of its task.
             (Ok(Written::Appended(end)), ..) if self.now.generation > 1 && self.is_queue(map, channel)? => {
                 Ok(Written::Appended(earlier_logs::original(map, channel, self.now, end)?))
+            }
+            (Ok(Written::Repeated(end, terms)), ..) => {
+                Ok(Written::Repeated(earlier_logs::original(map, channel, self.now, end)?, terms))
             }
             (Err(Refusal::NoTask), _, Some(task)) if self.is_ambiguous(map, channel, task)? => Err(Refusal::Foreign),
             _ => result,
@@ -348,6 +361,7 @@ impl Machine {
                 has_format_4: self.format >= FORMAT_4,
                 has_format_5: self.format >= FORMAT_5,
                 has_format_6: self.format >= FORMAT_6,
+                has_format_8: self.format >= FORMAT_8,
                 publishers: &mut self.publishers,
                 task_records: &mut self.task_records,
                 usage: StoreUsage { bytes: self.totals.bytes, bytes_max: self.bytes_max },
@@ -426,7 +440,7 @@ impl Machine {
 
     /// Returns the log time from which an entry has work to do. It is [`Machine::time`] while work is unfinished.
     pub(crate) fn next_due(&self) -> Option<u64> {
-        if self.schedule_import.is_running() {
+        if self.schedule_import.is_running() || self.unvisited.is_some() {
             return Some(self.now.time);
         }
         self.timers.next().map(|(due, _)| due.max(self.now).time).into_iter().chain(self.next_alarm()).min()

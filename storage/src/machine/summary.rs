@@ -17,6 +17,7 @@ pub(super) const FORMAT_4: u32 = 4;
 pub(super) const FORMAT_5: u32 = 5;
 pub(super) const FORMAT_6: u32 = 6;
 pub(crate) const FORMAT_7: u32 = 7;
+pub(super) const FORMAT_8: u32 = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Totals {
@@ -63,9 +64,9 @@ pub(crate) fn check_format(key: &[u8], value: &[u8]) -> Result<()> {
         return Ok(());
     }
     match rows::decode::<u32>(key, value)? {
-        (..=FORMAT_7, _) => Ok(()),
+        (..=FORMAT_8, _) => Ok(()),
         (format, _) => {
-            Err(StoreError::Newer(format!("it has format {format}, and this version reads up to {FORMAT_7}")))
+            Err(StoreError::Newer(format!("it has format {format}, and this version reads up to {FORMAT_8}")))
         }
     }
 }
@@ -82,7 +83,7 @@ impl Summary {
         check_format(key, value)?;
         let (Stored { summary, newer_format }, _) = rows::decode(key, value)?;
         let format = newer_format.unwrap_or(summary.format);
-        if !(FORMAT_WITHOUT_KEY..=FORMAT_7).contains(&format) {
+        if !(FORMAT_WITHOUT_KEY..=FORMAT_8).contains(&format) {
             return Err(rows::damaged(key, "names no format"));
         }
         Ok(Summary { format, ..summary })

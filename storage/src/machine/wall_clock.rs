@@ -166,6 +166,14 @@ impl WallClock {
         self.reading().map(|reading| reading.offset).or(self.shown_offset).map(|offset| offset.saturating_add(time))
     }
 
+    /// Returns the milliseconds since 1970 that clients see for the end of a wait.
+    pub(super) fn wall_time(&self, due: Due) -> Option<u64> {
+        match self.deadline(due) {
+            Deadline::Log(time) => self.at(time),
+            Deadline::Wall(time) => Some(time),
+        }
+    }
+
     /// Returns the end of a wait on the storage's clock.
     pub(super) fn due_at(&self, log_time: u64) -> Due {
         if self.has_format_7() { Due::on(Due::LOG_TIME, log_time) } else { Due(log_time) }

@@ -78,7 +78,9 @@ pub struct AppendOptions {
     pub records: Option<Records>,
     pub groups: Vec<GroupRun>,
     pub terms: TaskTerms,
-    /// The group that the tasks without one count towards.
+    /// Empty if all are 0, or the priority of each task. It needs storage format 8. The groups of an ordered queue have no priorities.
+    pub priorities: Vec<i8>,
+    /// The group that the tasks without one count towards. From format 8 on, they also share its turn in an unordered queue.
     pub owner: Option<String>,
     pub forbidden_schedules: Option<ForbiddenSchedules>,
     /// Present if the task is a run of the schedule that owns its group. It must have shared terms with an identity.
@@ -93,6 +95,7 @@ impl AppendOptions {
         records: None,
         groups: Vec::new(),
         terms: TaskTerms::None,
+        priorities: Vec::new(),
         owner: None,
         forbidden_schedules: None,
         run: None,
@@ -135,6 +138,18 @@ pub struct Terms {
     /// A digest of the task's name and user. If present, the task takes the place of the last one that joined its group, provided that
     /// this one is replaceable and has the same identity.
     pub identity: Option<u128>,
+}
+
+/// The options that a task was added with, as far as its receipt confirms them.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct StoredTerms {
+    /// The time of [`Wait::Until`].
+    pub at: Option<u64>,
+    pub priority: i8,
+    /// Whether it had a [`Terms::identity`].
+    pub replaces: bool,
+    /// Whether it has the group that the repeat names for it, or neither has one.
+    pub has_same_group: bool,
 }
 
 /// How long a task waits before it is ready.

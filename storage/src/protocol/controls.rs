@@ -6,6 +6,8 @@ use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
+use super::AsOf;
+
 /// The limits on the start of new leases.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct LeaseLimits {
@@ -51,6 +53,12 @@ pub struct QueueActivity {
     /// When the pause ends by itself, in milliseconds since 1970. It is encoded by `Response::QueuesWithPauses`.
     #[serde(skip)]
     pub paused_until: Option<u64>,
+    /// When the counts were read. It is present from storage format 8 on, and encoded by `Response::QueuesAsOf`.
+    #[serde(skip)]
+    pub as_of: Option<AsOf>,
+    /// The number of paused groups. It is encoded like `as_of`.
+    #[serde(skip)]
+    pub paused_groups: u32,
 }
 
 /// When and where a task's attempt has failed.

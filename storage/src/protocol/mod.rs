@@ -19,6 +19,7 @@ mod response;
 pub(crate) mod round_trips;
 mod schedules;
 mod strict_keys;
+mod task_groups;
 mod task_records;
 mod tasks;
 
@@ -29,8 +30,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use append::{
-    Append, AppendOptions, Feeds, ForbiddenSchedules, Quota, Record, Records, ScheduledRun, Target, TaskTerms, Terms,
-    Wait,
+    Append, AppendOptions, Feeds, ForbiddenSchedules, Quota, Record, Records, ScheduledRun, StoredTerms, Target,
+    TaskTerms, Terms, Wait,
 };
 pub use blob::Blob;
 pub use controls::{
@@ -45,16 +46,18 @@ pub use offerer::{CLOCK_STEP_MAX_MS, Offerer};
 pub use page_limit::{PAGE_BYTES, PAGE_MESSAGES, PAGE_SCALE_MAX, PageLimit};
 pub use request::{Nack, Operation, Request, Start, Wanted, Write};
 pub use response::{
-    Batch, DeadLetter, Description, Page, Refusal, Response, Resume, Size, Task, TaskDetails, Waiting, Written,
+    ActivityDetails, Batch, DeadLetter, Description, Page, Refusal, Response, Resume, Size, Task, TaskDetails, Waiting,
+    Written,
 };
 pub use schedules::{
     Deferral, SCHEDULES_MAX, ScheduleChange, ScheduleDefinition, SchedulePosition, ScheduleQuery, StoredSchedule,
 };
 pub use strict_keys::{KEY_AGE_MS, KEYS_MAX, NumberedKeys, PublisherRecord, SEQUENCE_LEAD_MAX, StrictKeys, Verdict};
+pub use task_groups::{AsOf, GroupInfo, GroupList, GroupQuery, LISTED_GROUPS_MAX, PAUSED_GROUPS_MAX};
 pub use task_records::{Ending, Execution, TakeDetails, TaskRecordTotals, TaskResult, task_record_budget};
 pub use tasks::{
-    Cancellation, DeadReason, GroupRun, LastRun, ListPosition, QueueCounts, QueueOptions, QueueStats, RunState,
-    TaskInfo, TaskList, TaskStatus,
+    Cancellation, DeadReason, GroupRun, LastRun, ListPosition, Placement, QueueCounts, QueueOptions, QueueStats,
+    RunState, TaskInfo, TaskList, TaskStatus,
 };
 
 /// The address of a shard. `session` identifies its node for one period of live membership in the cluster.

@@ -8,8 +8,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Append, Blob, Cancellation, ChannelKey, Cursor, Failure, Import, Lease, LeaseKey, ListPosition, Quota,
-    ScheduleChange, ScheduleQuery, Settings, TakeDetails, TaskList, TaskResult, Wait,
+    Append, AsOf, Blob, Cancellation, ChannelKey, Cursor, Failure, GroupQuery, Import, Lease, LeaseKey, ListPosition,
+    Quota, ScheduleChange, ScheduleQuery, Settings, TakeDetails, TaskList, TaskResult, Wait,
 };
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -177,6 +177,14 @@ pub enum Request {
         ticket: u64,
         query: ScheduleQuery,
     },
+    /// The partition switches to storage format 8, unless it has it. Every node must support protocol version 14.
+    UseFormat8,
+    /// `Response::Groups` follows.
+    Groups {
+        ticket: u64,
+        channel: ChannelKey,
+        query: GroupQuery,
+    },
 }
 
 impl Request {
@@ -272,6 +280,40 @@ pub enum Operation {
     Schedule(Box<ScheduleChange>),
     /// Copies a part of a history from memory. It needs protocol version 14 on every node, but writes only rows of format 3.
     Import(Box<Import>),
+    /// Does one step of deleting the waiting tasks that a group had at the first step, or at `as_of`. Its leased tasks end with their
+    /// current attempt, and its dead letters stay. It continues like `CancelAll`. This and the operations below need storage format 8.
+    CancelWholeGroup {
+        group: String,
+        as_of: Option<AsOf>,
+        progress: Option<Cancellation>,
+    },
+    /// Like `CancelAll` or `CancelGroup`, for the tasks that have been in the list since `as_of`.
+    CancelAsOf {
+        list: TaskList,
+        group: Option<String>,
+        as_of: AsOf,
+        progress: Option<Cancellation>,
+    },
+    /// Does one step of retrying the tasks that have been dead letters since `as_of`, and continues like `CancelAll`.
+    RetryAsOf {
+        group: Option<String>,
+        as_of: AsOf,
+        progress: Option<Cancellation>,
+    },
+    /// Like `Pause`, or with a duration like `PauseFor`, for one group.
+    PauseGroup {
+        settings: Settings,
+        group: String,
+        duration_ms: Option<u64>,
+        time: u64,
+    },
+    ResumeGroup(String),
+    /// Like `Postpone`, and pauses the group whose turns the task takes until the task is due.
+    PostponeGroup {
+        lease: Lease,
+        wait: Wait,
+        time: u64,
+    },
 }
 
 /// A worker's report of a failed attempt.
@@ -317,7 +359,10 @@ impl Operation {
     pub fn continue_after(&mut self, next: Cancellation) {
         if let Operation::CancelAll(_, progress)
         | Operation::CancelGroup(_, _, progress)
-        | Operation::RetryGroup(_, progress) = self
+        | Operation::RetryGroup(_, progress)
+        | Operation::CancelWholeGroup { progress, .. }
+        | Operation::CancelAsOf { progress, .. }
+        | Operation::RetryAsOf { progress, .. } = self
         {
             *progress = Some(next);
         }
@@ -331,6 +376,7 @@ impl Operation {
             | Operation::Nack(Nack { lease, .. })
             | Operation::Extend { lease, .. }
             | Operation::Postpone { lease, .. }
+            | Operation::PostponeGroup { lease, .. }
             | Operation::GiveBack { lease, .. } => Some(*lease),
             _ => None,
         }
@@ -343,6 +389,7 @@ impl Operation {
             | Operation::Nack(Nack { lease, .. })
             | Operation::Extend { lease, .. }
             | Operation::Postpone { lease, .. }
+            | Operation::PostponeGroup { lease, .. }
             | Operation::GiveBack { lease, .. } => Some(lease),
             _ => None,
         }

@@ -6,8 +6,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Blob, Cancellation, ChannelKey, Cursor, DeadReason, Execution, Failure, LastRun, Lease, ListPosition, Offered,
-    Overdue, Publisher, QueueActivity, QueueCounts, QueueStats, RunState, SchedulePosition, StoredSchedule, TaskInfo,
+    AsOf, Blob, Cancellation, ChannelKey, Cursor, DeadReason, Execution, Failure, GroupList, LastRun, Lease,
+    ListPosition, Offered, Overdue, Placement, Publisher, QueueActivity, QueueCounts, QueueStats, RunState,
+    SchedulePosition, StoredSchedule, StoredTerms, TaskInfo,
 };
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -153,6 +154,37 @@ pub enum Response {
         schedules: Vec<StoredSchedule>,
         next: Option<SchedulePosition>,
     },
+    Groups {
+        ticket: u64,
+        list: GroupList,
+    },
+    /// Like `DetailedTasks`, if any task has a priority.
+    TasksWithPriorities {
+        ticket: u64,
+        acks: Option<Vec<Result<(), Refusal>>>,
+        tasks: Vec<(Task, TaskDetails, i8)>,
+    },
+    /// The encoding of `Listed` if any task has a placement. See [`Response::listed`].
+    ListedWithPlacements {
+        ticket: u64,
+        tasks: Vec<(TaskInfo, Failure, Execution, Placement)>,
+        next: Option<ListPosition>,
+    },
+    /// The encoding of `QueuesDescribed` from storage format 8 on. See [`Response::queues`].
+    QueuesAsOf {
+        ticket: u64,
+        queues: Vec<(Cursor, QueueStats, QueueActivity, ActivityDetails)>,
+    },
+}
+
+/// The fields that the encoding of a [`QueueActivity`] lacks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ActivityDetails {
+    stalled_ms: Option<u64>,
+    failing_ms: Option<u64>,
+    paused_until: Option<u64>,
+    as_of: Option<AsOf>,
+    paused_groups: u32,
 }
 
 /// The oldest messages of one source channel that a feed has yet to copy.
@@ -189,6 +221,13 @@ impl Response {
 
     /// The response to a take, in the oldest form that keeps all fields of the tasks when it is encoded.
     pub fn leased(ticket: u64, acks: Option<Vec<Result<(), Refusal>>>, tasks: Vec<Task>) -> Self {
+        if tasks.iter().any(|task| task.priority != 0) {
+            let split = |task: Task| {
+                let (priority, (task, details)) = (task.priority, Task { priority: 0, ..task }.split());
+                (task, details, priority)
+            };
+            return Response::TasksWithPriorities { ticket, acks, tasks: tasks.into_iter().map(split).collect() };
+        }
         if tasks.iter().any(|task| task.was_lease_lost) {
             return Response::DetailedTasks { ticket, acks, tasks: tasks.into_iter().map(Task::split).collect() };
         }
@@ -201,6 +240,14 @@ impl Response {
 
     /// A page of tasks, in the oldest form that keeps all their fields when it is encoded.
     pub fn listed(ticket: u64, tasks: Vec<TaskInfo>, next: Option<ListPosition>) -> Self {
+        if tasks.iter().any(|task| task.placement != Placement::default()) {
+            let split = |mut task: TaskInfo| {
+                let (failure, execution) = (std::mem::take(&mut task.failure), std::mem::take(&mut task.execution));
+                let placement = std::mem::take(&mut task.placement);
+                (task, failure, execution, placement)
+            };
+            return Response::ListedWithPlacements { ticket, tasks: tasks.into_iter().map(split).collect(), next };
+        }
         if tasks.iter().any(|task| task.execution != Execution::default()) {
             let split = |mut task: TaskInfo| {
                 let (failure, execution) = (std::mem::take(&mut task.failure), std::mem::take(&mut task.execution));
@@ -217,6 +264,13 @@ impl Response {
 
     /// The states of queues, in the oldest form that keeps all of their activity when it is encoded.
     pub fn queues(ticket: u64, queues: Vec<(Cursor, QueueStats, QueueActivity)>) -> Self {
+        if queues.iter().any(|(.., activity)| activity.as_of.is_some()) {
+            let split = |(end, stats, activity): (_, _, QueueActivity)| {
+                let QueueActivity { stalled_ms, failing_ms, paused_until, as_of, paused_groups, .. } = activity;
+                (end, stats, activity, ActivityDetails { stalled_ms, failing_ms, paused_until, as_of, paused_groups })
+            };
+            return Response::QueuesAsOf { ticket, queues: queues.into_iter().map(split).collect() };
+        }
         if queues.iter().all(|(.., activity)| activity.stalled_ms.is_none()) {
             return Response::QueuesWithActivity { ticket, queues };
         }
@@ -250,11 +304,24 @@ impl Response {
         match self {
             Response::GroupedTasks { ticket, tasks } => Response::Tasks { ticket, tasks: Task::with_groups(tasks) },
             Response::DetailedTasks { ticket, acks, tasks } => {
-                let tasks = tasks.into_iter().map(Task::join).collect();
-                match acks {
-                    Some(acks) => Response::Acked { ticket, acks, tasks: Task::split_groups(tasks) },
-                    None => Response::Tasks { ticket, tasks },
-                }
+                Response::with_whole_tasks(ticket, acks, tasks.into_iter().map(Task::join).collect())
+            }
+            Response::TasksWithPriorities { ticket, acks, tasks } => {
+                let join = |(task, details, priority)| Task { priority, ..Task::join((task, details)) };
+                Response::with_whole_tasks(ticket, acks, tasks.into_iter().map(join).collect())
+            }
+            Response::ListedWithPlacements { ticket, tasks, next } => {
+                let join = |(task, failure, execution, placement)| TaskInfo { failure, execution, placement, ..task };
+                Response::Listed { ticket, tasks: tasks.into_iter().map(join).collect(), next }
+            }
+            Response::QueuesAsOf { ticket, queues } => {
+                let join = |(end, stats, activity, details)| {
+                    let ActivityDetails { stalled_ms, failing_ms, paused_until, as_of, paused_groups } = details;
+                    let activity =
+                        QueueActivity { stalled_ms, failing_ms, paused_until, as_of, paused_groups, ..activity };
+                    (end, QueueStats { activity: Some(activity), ..stats })
+                };
+                Response::QueuesDescribed { ticket, queues: queues.into_iter().map(join).collect() }
             }
             Response::ListedWithFailures { ticket, tasks, next } => {
                 let tasks = tasks.into_iter().map(|(task, failure)| TaskInfo { failure, ..task }).collect();
@@ -295,6 +362,13 @@ impl Response {
         }
     }
 
+    fn with_whole_tasks(ticket: u64, acks: Option<Vec<Result<(), Refusal>>>, tasks: Vec<Task>) -> Self {
+        match acks {
+            Some(acks) => Response::Acked { ticket, acks, tasks: Task::split_groups(tasks) },
+            None => Response::Tasks { ticket, tasks },
+        }
+    }
+
     /// The bytes that this response counts towards the flow control window from the leader to a shard.
     pub fn cost(&self) -> u64 {
         const OVERHEAD: usize = 128;
@@ -317,6 +391,16 @@ impl Response {
                 let stack = |failure: &Failure| failure.stack.as_ref().map_or(0, String::len);
                 tasks.iter().map(|(task, failure, execution)| task.bytes() + stack(failure) + execution.bytes()).sum()
             }
+            Response::ListedWithPlacements { tasks, .. } => {
+                let stack = |failure: &Failure| failure.stack.as_ref().map_or(0, String::len);
+                tasks
+                    .iter()
+                    .map(|(task, failure, execution, _)| task.bytes() + stack(failure) + execution.bytes())
+                    .sum()
+            }
+            Response::TasksWithPriorities { tasks, .. } => tasks.iter().map(|(task, ..)| task.frame.0.len()).sum(),
+            Response::Groups { list, .. } => list.groups.iter().map(|group| QUEUE_COST + group.name.len()).sum(),
+            Response::QueuesAsOf { queues, .. } => queues.len() * QUEUE_COST,
             Response::QueuesWithFailures { queues, .. } => queues.len() * QUEUE_COST,
             Response::QueuesWithPauses { queues, .. } => queues.len() * QUEUE_COST,
             Response::QueuesWithStalls { queues, .. } => queues.len() * QUEUE_COST,
@@ -359,6 +443,9 @@ pub enum Written {
     Outdated,
     /// The offer was for a schedule from the configuration, which has erased the stored definition of its name. Offer it again.
     TakenOver,
+    /// From storage format 8 on, it replaces `Appended` if an earlier append to a queue had the same key. It has the terms of the task
+    /// at the cursor. They are absent if the key is numbered, and so names the same request, or if it is from an earlier format.
+    Repeated(Cursor, Option<StoredTerms>),
 }
 
 /// Why a write changed nothing.
@@ -386,12 +473,16 @@ pub enum Refusal {
     OutcomeUnknown,
     /// The task to run is leased, or is a dead letter.
     NotWaiting,
-    /// A task's group has reached the queue's `group_size`.
+    /// A task's group has reached the queue's `group_size`, or holds more bytes than the queue has left.
     TaskGroupFull,
     /// One of `AppendOptions::forbidden_schedules` exists.
     ScheduleName,
     /// There are [`SCHEDULES_MAX`](super::SCHEDULES_MAX) stored schedules.
     TooManySchedules,
+    /// The queue has [`PAUSED_GROUPS_MAX`](super::PAUSED_GROUPS_MAX) paused groups.
+    TooManyPausedGroups,
+    /// The task of `Operation::PostponeGroup` takes the turns of no group.
+    NoGroup,
 }
 
 /// Consecutive messages that were published together.
@@ -447,6 +538,9 @@ pub struct Task {
     /// encoded by [`Response::DetailedTasks`].
     #[serde(skip)]
     pub was_lease_lost: bool,
+    /// It is encoded by [`Response::TasksWithPriorities`].
+    #[serde(skip)]
+    pub priority: i8,
 }
 
 /// The fields that the encoding of a [`Task`] lacks.

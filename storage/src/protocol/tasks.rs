@@ -111,6 +111,17 @@ pub struct TaskInfo {
     /// Set from storage format 5 on, and encoded by `Response::ListedWithExecutions`.
     #[serde(skip)]
     pub execution: Execution,
+    /// Set from storage format 8 on, and encoded by `Response::ListedWithPlacements`.
+    #[serde(skip)]
+    pub placement: Placement,
+}
+
+/// What decides when a task starts, apart from its status.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Placement {
+    pub priority: i8,
+    /// The future time in milliseconds since 1970 before which a blocked task does not start.
+    pub due: Option<u64>,
 }
 
 impl TaskInfo {

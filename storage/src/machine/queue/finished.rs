@@ -11,10 +11,13 @@ use crate::machine::page::page_bytes;
 use crate::machine::rows;
 use crate::machine::task_records::{self, ListedRecord, NewRecord, record_key};
 use crate::machine::update::{Update, step_rows};
-use crate::protocol::{Blob, Cursor, Ending, Execution, Failure, ListPosition, TaskInfo, TaskStatus};
+use crate::protocol::{Blob, Cursor, Ending, Execution, Failure, ListPosition, Placement, TaskInfo, TaskStatus};
 
 /// Records expire up to this much late, so that those of a busy queue share a timer and a scan.
 const EXPIRY_DELAY_MS: u64 = 1_000;
+
+/// The record of a task with a priority starts with this byte and the priority. No `Ending` starts like that.
+const WITH_PRIORITY: u8 = u8::MAX;
 
 /// The row of a record. Its raw bytes are the task's frame.
 #[derive(Serialize, Deserialize)]
@@ -55,7 +58,11 @@ impl Queue {
 
         let group_hash = hash_of(group.as_deref().map(GroupId::of));
         let row = RecordRow { ending, attempts, leases, time, group, error, failure, execution };
-        let value = rows::encode(&record_key(update.channel, offset), &row, &frame.0)?;
+        let key = record_key(update.channel, offset);
+        let value = match state.terms.priority {
+            0 => rows::encode(&key, &row, &frame.0)?,
+            priority => rows::encode(&key, &(WITH_PRIORITY, priority, row), &frame.0)?,
+        };
         let record = NewRecord { channel: update.channel, offset, value, group_hash, time: update.now.time };
         update.task_records.insert(update.map, record, update.usage, update.has_format_6)?;
         self.tracking.oldest_record.get_or_insert(update.now.time);
@@ -95,10 +102,28 @@ impl TaskReader<'_> {
         if cursor != self.now.cursor(self.channel, cursor.offset) {
             return Ok(None);
         }
-        let found = rows::get_with_raw(self.map, &record_key(self.channel, cursor.offset))?;
-        Ok(found.map(|(RecordRow { ending, attempts, leases, time, group, error, failure, execution }, frame)| {
-            let (status, frame) = (TaskStatus::Finished(ending), Blob(frame));
-            TaskInfo { cursor, status, attempts, leases, time, group, error, frame, failure, execution }
+        let key = record_key(self.channel, cursor.offset);
+        let Some(((), value)) = rows::get_with_raw(self.map, &key)? else { return Ok(None) };
+        let (priority, row) = match &value[..] {
+            [WITH_PRIORITY, priority, row @ ..] => (priority.cast_signed(), row),
+            row => (0, row),
+        };
+        let (RecordRow { ending, attempts, leases, time, group, error, failure, execution }, frame) =
+            postcard::take_from_bytes(row).map_err(|_| rows::damaged(&key, "has an unknown format"))?;
+        let (status, frame) = (TaskStatus::Finished(ending), Blob(value.slice_ref(frame)));
+        let placement = Placement { priority, due: None };
+        Ok(Some(TaskInfo {
+            cursor,
+            status,
+            attempts,
+            leases,
+            time,
+            group,
+            error,
+            frame,
+            failure,
+            execution,
+            placement,
         }))
     }
 

@@ -1,4 +1,4 @@
-//! Task groups in an ordered work queue. At most `group_limit` tasks of a group are *active* (ready, delayed or leased) at a time. The others are
+//! Task groups in an ordered work queue. At most `group_limit` tasks of a group are *active* (ready, delayed, parked or leased) at a time. The others are
 //! *blocked*, and become active in order.
 //!
 //! A group has a row with the number of its active tasks. Its other tasks are in the blocked index, which no lease reads. A group
@@ -9,7 +9,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::rows::{GroupId, Position, TaskState, state_key};
+use super::rows::{GroupId, PARKED, Position, TaskState, state_key};
 use crate::machine::header::Queue;
 use crate::machine::keys::{Key, Table};
 use crate::machine::map::{Map, Result};
@@ -43,7 +43,7 @@ pub(super) struct Joining {
     pub(super) offset: u64,
     /// When its delay ends.
     pub(super) due: Due,
-    /// The `size` and the `frame_bytes` of a new task's state. A retried dead letter has none.
+    /// The `size` and the `frame_bytes` of a new task whose state is plain. A retried dead letter has none.
     pub(super) sizes: Option<(u32, u64)>,
     /// Present if the task can be replaced.
     pub(super) identity: Option<u128>,
@@ -99,7 +99,8 @@ impl Waiting {
     fn pop(&mut self, update: &Update, group: GroupId) -> Result<Option<Upcoming>> {
         if self.upcoming.is_empty() && !self.is_complete {
             let limit = if update.has_format_4 { upcoming_max() } else { 1 };
-            let blocked = rows::first::<u64>(update.map, &group.key(update, Table::Blocked).all(), limit)?;
+            let index = group.key(update, Table::Blocked);
+            let blocked = rows::first::<u64>(update.map, &(index.clone()..index.with(PARKED)), limit)?;
             self.is_complete = blocked.len() < limit;
             self.upcoming.extend(blocked.into_iter().map(|(_, offset)| Upcoming { offset, known: None }));
         }

@@ -9,6 +9,7 @@ use crate::machine::failure_streak::FailureStreak;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Table};
 use crate::machine::map::Result;
+use crate::machine::page::page_bytes;
 use crate::machine::rows;
 use crate::machine::serials::{LEASES_RECOGNIZED, Serials};
 use crate::machine::sessions::Outcome;
@@ -85,7 +86,7 @@ impl Queue {
         self.sharing.alarm > 0 && clock.log_time_of_wall(self.sharing.alarm) <= time.into()
     }
 
-    /// Leases the first tasks of the ready index.
+    /// Leases the next ready tasks.
     pub(in crate::machine) fn lease(
         &mut self,
         update: &mut Update,
@@ -102,7 +103,45 @@ impl Queue {
         }
 
         let limit = self.allowance(update.now.time).min(limit.into());
-        let count = self.counts.ready.min(limit).min(step_rows() as u64) as usize;
+        let limit = limit.min(step_rows() as u64) as usize;
+        let tasks = if self.grouping.ranked == 0 && self.grouping.paused_groups == 0 {
+            self.lease_first(update, self.counts.ready.min(limit as u64) as usize, lease_ms, worker)?
+        } else {
+            self.lease_one_by_one(update, limit, lease_ms, worker)?
+        };
+        self.controls.throttle.on_leased(tasks.len() as u64, update.now.time);
+        self.keep_time_for_rate(update);
+        Ok(tasks)
+    }
+
+    /// Priorities and the pauses of groups can change the head of the ready index before each lease.
+    fn lease_one_by_one(
+        &mut self,
+        update: &mut Update,
+        limit: usize,
+        lease_ms: Option<u64>,
+        worker: Option<&str>,
+    ) -> Result<Vec<Task>> {
+        update.budget = step_rows();
+        let (mut tasks, mut bytes) = (Vec::<Task>::new(), 0);
+        while tasks.len() < limit
+            && (tasks.is_empty() || bytes + self.frame_max <= page_bytes() as u64)
+            && self.choose_next(update)?
+        {
+            tasks.extend(self.lease_first(update, 1, lease_ms, worker)?);
+            bytes += tasks.last().map_or(0, |task| task.frame.0.len() as u64);
+        }
+        Ok(tasks)
+    }
+
+    /// Leases the first `count` tasks of the ready index, or as many as fit into a page.
+    fn lease_first(
+        &mut self,
+        update: &mut Update,
+        count: usize,
+        lease_ms: Option<u64>,
+        worker: Option<&str>,
+    ) -> Result<Vec<Task>> {
         let index = update.key(Table::Ready).all();
         let ready = rows::first::<IndexRow>(update.map, &index, count)?;
         if ready.len() < count {
@@ -134,9 +173,9 @@ impl Queue {
                 attempts: earlier.attempts.saturating_add(1),
                 ..earlier
             };
-            if self.extra.numbers_leases {
+            if self.extra.numbers_leases || update.has_format_8 {
                 self.sequence += 1;
-                state.extra.leased_at = self.sequence;
+                state.extra.entered_at = self.sequence;
             }
             // The clocks of nodes differ, but a task must not seem to start before it was added.
             let start = LeaseStart { time: update.wall_time().map(|now| now.max(body.time)), worker };
@@ -151,11 +190,9 @@ impl Queue {
             let was_lease_lost = update.has_format_5 && earlier.was_lease_lost();
             let attempt = state.attempts;
             let time = body.time;
-            tasks.push(Task { lease, attempt, time, frame, group: body.into_group(), was_lease_lost });
+            let priority = state.terms.priority;
+            tasks.push(Task { lease, attempt, time, frame, group: body.into_group(), was_lease_lost, priority });
         }
-
-        self.controls.throttle.on_leased(tasks.len() as u64, update.now.time);
-        self.keep_time_for_rate(update);
         Ok(tasks)
     }
 
@@ -243,6 +280,21 @@ impl Queue {
         })
     }
 
+    /// Like [`Queue::give_back`], and pauses the task's group until `due`. It does both or neither.
+    pub(in crate::machine) fn give_back_and_pause_group(
+        &mut self,
+        update: &mut Update,
+        lease: Lease,
+        due: Due,
+    ) -> Result<Outcome> {
+        let paused = match self.look_up(update, lease)?.valid().map(|state| state.turn_group()) {
+            Ok(Some(group)) => self.pause_group(update, group, Some(due))?,
+            Ok(None) => Err(Refusal::NoGroup),
+            Err(refusal) => Err(refusal),
+        };
+        if paused.is_ok() { self.give_back(update, lease, due) } else { Ok(paused) }
+    }
+
     pub(in crate::machine) fn extend(
         &mut self,
         update: &mut Update,
@@ -282,7 +334,7 @@ impl Queue {
             Err(refusal) => return Ok(Err(refusal)),
         };
         let position = position(self, update, &mut state)?;
-        self.relink(update, lease.task.offset, state, position)?;
+        self.end_lease(update, lease.task.offset, state, position)?;
         Ok(Ok(Written::Done))
     }
 
@@ -328,7 +380,7 @@ impl Queue {
             update.spend(1);
             let mut state = rows::require(update.map, &state_key(update.channel, offset))?;
             let position = self.fail(update, &mut state, DeadReason::Expired, end, None);
-            self.relink(update, offset, state, position)?;
+            self.end_lease(update, offset, state, position)?;
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use crate::machine::rows;
 use crate::machine::update::step_rows;
 use crate::machine::wall_clock::{Deadline, Due, WallClock};
 use crate::protocol::{
-    Blob, ChannelKey, Cursor, Execution, Failure, ListPosition, QueueStats, TaskInfo, TaskList, TaskStatus,
+    Blob, ChannelKey, Cursor, Execution, Failure, ListPosition, Placement, QueueStats, TaskInfo, TaskList, TaskStatus,
 };
 
 pub(in crate::machine) struct TaskReader<'a> {
@@ -232,6 +232,15 @@ impl TaskReader<'_> {
         let error = (state.extra.error_bytes > 0).then(|| rows::require(self.map, &error_key(self.channel, offset)));
         let ErrorRow { error, stack } = error.transpose()?.unwrap_or_default();
         let start = LeaseStart::read(self.map, self.channel, offset, state.position)?.unwrap_or_default();
+        // A shard can decode the field only from format 8 on.
+        let due = match state.position {
+            Position::Blocked { due, .. }
+                if self.queue.grouping.first_offset > 0 && !self.clock.is_due(due, self.now.time) =>
+            {
+                self.clock.wall_time(due)
+            }
+            _ => None,
+        };
         Ok(TaskInfo {
             cursor: self.now.cursor(self.channel, offset),
             status,
@@ -243,6 +252,7 @@ impl TaskReader<'_> {
             frame,
             failure: Failure { time: state.failed_at, stack },
             execution: Execution { started_at: start.time, worker: start.worker, ..Execution::default() },
+            placement: Placement { priority: state.terms.priority, due },
         })
     }
 

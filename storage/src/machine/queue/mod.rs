@@ -4,18 +4,23 @@
 //! first lease on, or if it belongs to a group or to an unordered queue, it also has a state, which names that row.
 
 mod cancel;
+mod census;
 mod dead;
 mod errors;
 mod finished;
+mod group_pauses;
 mod group_sizes;
 mod groups;
 mod leases;
 mod listing;
 mod pauses;
+mod priorities;
+mod receipts;
 mod replace;
 mod reports;
 mod rows;
 mod schedules;
+mod successors;
 mod unordered;
 mod waiting;
 
@@ -23,7 +28,9 @@ pub(super) use dead::{Sweep, list_dead};
 pub(super) use errors::ErrorRoom;
 pub(crate) use listing::Selection;
 pub(super) use listing::TaskReader;
+pub(super) use receipts::RECEIPT_CHARGE;
 pub(super) use reports::{find_unreported, index_unreported};
+pub(super) use rows::GroupId;
 pub(crate) use schedules::stored::disable_schedules;
 pub(super) use schedules::{AddedRun, NamedRow, ScheduleImport, ScheduleRow, stored as stored_schedules};
 pub(super) use waiting::TaskParts;
@@ -39,6 +46,9 @@ impl Queue {
         self.promote_delayed(update)?;
         self.end_pause_if_due(update);
         self.count_older_tasks(update)?;
+        self.continue_census(update)?;
+        self.continue_group_pauses(update)?;
+        self.expire_receipts(update)?;
         self.keep_time_for_rate(update);
         self.continue_sweeps(update)?;
         self.expire_records(update)

@@ -1,17 +1,17 @@
 //! The pause of a work queue. It lasts until it is resumed, or ends by itself.
 
-use crate::machine::header::Queue;
+use crate::machine::header::{PauseEnds, Queue};
 use crate::machine::update::Update;
 use crate::machine::wall_clock::Due;
 
 impl Queue {
     /// Pauses the queue until `end` or without one, unless it is already paused for longer.
     pub(in crate::machine) fn pause(&mut self, update: &mut Update, end: Option<Due>) {
-        let is_unlimited = self.controls.throttle.is_paused() && self.sharing.pause_ends().next().is_none();
+        let is_unlimited = self.controls.throttle.is_paused() && self.sharing.pause_ends.is_empty();
         match end {
             Some(end) if is_unlimited || update.is_due(end) => return,
-            Some(end) => self.sharing.add_pause_end(end),
-            None => self.sharing.clear_pause_ends(),
+            Some(end) => self.sharing.pause_ends.add(end),
+            None => self.sharing.pause_ends = PauseEnds::default(),
         }
         self.controls.throttle.set_paused(true);
         self.end_pause_if_due(update);
@@ -22,14 +22,14 @@ impl Queue {
             self.note_progress(update);
         }
         self.controls.throttle.set_paused(false);
-        self.sharing.clear_pause_ends();
+        self.sharing.pause_ends = PauseEnds::default();
     }
 
     /// Otherwise it makes the queue wake at the end of the pause.
     pub(super) fn end_pause_if_due(&mut self, update: &mut Update) {
-        match self.sharing.pause_ends().find(|end| !update.is_due(*end)) {
+        match self.sharing.pause_ends.iter().find(|end| !update.is_due(*end)) {
             Some(end) => self.wake_when(update, end),
-            None if self.sharing.pause_ends().next().is_some() => self.resume(update),
+            None if !self.sharing.pause_ends.is_empty() => self.resume(update),
             None => {}
         }
     }

@@ -1,10 +1,11 @@
 //! Debouncing in a work queue: a new task replaces the last one of its group, if that one has never been leased and has the same *identity*
 //! (a digest of the task's name and user). A *timer*, which is a task with a due time of its own, also replaces one that waits again after
-//! a lease.
+//! a lease. From format 8 on, so does any task but a schedule's run. `successors` handles the tasks that cannot be replaced in place.
 
 use super::groups::Replaceable;
 use super::rows::{End, GroupId, Position, TaskState, state_key};
 use super::unordered;
+use super::waiting::TaskParts;
 use crate::machine::header::Queue;
 use crate::machine::map::Result;
 use crate::machine::rows;
@@ -20,14 +21,8 @@ pub(super) struct Replaced {
 }
 
 impl Queue {
-    /// Returns the last task that has joined a group, if a task with these terms replaces it.
-    pub(super) fn find_replaced(
-        &self,
-        update: &Update,
-        group: Option<GroupId>,
-        Terms { wait, identity }: Terms,
-    ) -> Result<Option<Replaced>> {
-        let (Some(group), Some(identity)) = (group, identity) else { return Ok(None) };
+    /// Returns the last task that has joined a group, if it was added with this identity. It may have left the queue since.
+    pub(super) fn replaceable(&self, update: &Update, group: GroupId, identity: u128) -> Result<Option<Replaceable>> {
         let replaceable = if self.sharing.is_unordered {
             unordered::GroupRow::read(update.map, update.channel, group)?.replaceable
         } else {
@@ -41,10 +36,23 @@ impl Queue {
         if is_outdated || task.identity != identity {
             return Ok(None);
         }
+        Ok(Some(task))
+    }
 
+    /// Returns the last task that has joined a group, if a task with these terms replaces it.
+    pub(super) fn find_replaced(
+        &self,
+        update: &Update,
+        group: Option<GroupId>,
+        Terms { wait, identity }: Terms,
+        parts: TaskParts,
+    ) -> Result<Option<Replaced>> {
+        let (Some(group), Some(identity)) = (group, identity) else { return Ok(None) };
+        let Some(task) = self.replaceable(update, group, identity)? else { return Ok(None) };
         let is_waiting = |state: TaskState| !matches!(state.position, Position::Leased { .. } | Position::Dead { .. });
+        let replaces_retry = |old: TaskState| wait.until().is_some() || parts.supersedes(update) && !old.terms.was_dead;
         match rows::get::<TaskState>(update.map, &state_key(update.channel, task.offset))? {
-            Some(state) if state.leases == 0 || wait.until().is_some() && is_waiting(state) => {
+            Some(state) if state.leases == 0 || replaces_retry(state) && is_waiting(state) => {
                 Ok(Some(Replaced { group, task, state }))
             }
             // The task is gone, or a worker has already received it.
@@ -52,33 +60,49 @@ impl Queue {
         }
     }
 
-    /// Deletes `old`, and returns the position of the new task, which has `offset` and is due at `due`.
+    /// Deletes `old`, and returns the position of the task `new`, which has `offset` and is due at `due`.
     ///
-    /// A timer keeps its own due time. Any other task gets the earlier of the two, so continuous replacements cannot postpone it.
+    /// A timer keeps its own due time. Any other task gets the earlier of the two, so continuous replacements cannot postpone it. If
+    /// the old task has started, such a task inherits its attempts and its backoff instead.
     pub(super) fn replace(
         &mut self,
         update: &mut Update,
         old: Replaced,
-        offset: u64,
+        (offset, new): (u64, &mut TaskState),
         (wait, due): (Wait, Due),
     ) -> Result<Position> {
         self.remove_rows(update, old.task.offset, old.state, End::Replaced)?;
         let is_timer = wait.until().is_some();
-        let wins = |old_due| is_timer || update.wall_clock.log_time(due) < update.wall_clock.log_time(old_due);
+        let inherits = !is_timer && old.state.has_started();
+        if inherits {
+            new.inherit(&old.state);
+        }
+        if update.has_format_8 {
+            new.terms.first_offset = old.state.terms.first_offset.or(Some(old.task.offset));
+        }
+        let is_earlier = |old_due| update.wall_clock.log_time(due) < update.wall_clock.log_time(old_due);
+        let wins = |old_due| is_timer || !inherits && is_earlier(old_due);
+        let is_demoted = new.terms.priority < 0 && old.state.terms.priority >= 0;
         let position = match old.state.position {
-            Position::Blocked { group, sequence, due: old_due } if !self.sharing.is_unordered => {
+            Position::Blocked { group, sequence, due: old_due }
+                if !self.sharing.is_unordered && !old.state.position.is_parked() =>
+            {
                 Position::Blocked { group, sequence, due: if wins(old_due) { due } else { old_due } }
             }
             Position::Delayed { due: old_due, .. } if wins(old_due) => self.waiting_position(update, due),
             _ if is_timer && !update.is_due(due) => self.waiting_position(update, due),
+            // A task with a negative priority must follow those that have no rank.
+            Position::Ready { .. } | Position::Blocked { .. } if is_demoted => {
+                self.waiting_position(update, update.due_now())
+            }
             // The old task is due already, or no later than the new one.
             position => position,
         };
 
-        let new = Replaceable { offset, ..old.task };
+        let task = Replaceable { offset, ..old.task };
         if self.sharing.is_unordered {
-            return self.take_turn(update, &old.state, Some(old.state.position), position, Some(new));
+            return self.take_turn(update, (offset, new), Some(old.state.position), position, Some(task));
         }
-        old.group.on_replaced(update, old.task.offset, new).map(|()| position)
+        old.group.on_replaced(update, old.task.offset, task).map(|()| position)
     }
 }

@@ -7,6 +7,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::successors::unset_latest;
 use crate::machine::clock::Moment;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
@@ -24,6 +25,11 @@ pub(super) const TASK_CHARGE: u64 = 128;
 /// head of an index is scanned whenever one of this many tasks leaves it. Otherwise a later scan could have to pass millions.
 const TASKS_PER_HEAD_SCAN: u64 = 512;
 const HEAD_SCAN_ROWS: usize = 256;
+
+/// Set in the sequence number of a blocked exclusive task. Those have their own range of the index, so that others can pass them.
+pub(super) const EXCLUSIVE: u64 = 1 << 63;
+/// Set in the sequence number of a task that is blocked only by its group's pause. See `group_pauses`.
+pub(super) const PARKED: u64 = 1 << 62;
 
 /// A marker in place of `Body::size`, which is always smaller. It says that the record continues with a [`LongBody`].
 const LONG_FORM: u32 = u32::MAX;
@@ -91,6 +97,29 @@ pub(super) struct TaskState {
     /// Stored like `extra`.
     #[serde(skip_serializing, deserialize_with = "rows::trailing_or_default")]
     pub(super) membership: Membership,
+    /// Stored like `extra`.
+    #[serde(skip_serializing, deserialize_with = "rows::trailing_or_default")]
+    pub(super) terms: StartTerms,
+}
+
+/// The part of a task's state that format 8 has added. It decides when the task starts, and whether it starts again.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(super) struct StartTerms {
+    pub(super) priority: i8,
+    /// Whether it has a row in the rank index. See `priorities`.
+    pub(super) is_ranked: bool,
+    /// The offset of the first task whose place it has taken as a replacement. Its rank depends on that, so that edits cannot postpone it.
+    pub(super) first_offset: Option<u64>,
+    /// Whether it takes its turns in the group of [`Membership::owner`].
+    pub(super) shares_owners_turn: bool,
+    /// Present if a newer task can supersede it. See `successors`.
+    pub(super) identity: Option<u64>,
+    /// Whether it has the attempts and the backoff of a task that it has replaced.
+    pub(super) has_inherited: bool,
+    /// Whether it has lost its identity by becoming a dead letter.
+    pub(super) was_dead: bool,
+    /// Whether its group was cancelled during its current lease.
+    pub(super) is_cancelled: bool,
 }
 
 /// The part of a task's state that format 7 has added.
@@ -108,8 +137,8 @@ pub(super) struct TaskExtra {
     pub(super) group: Option<GroupId>,
     /// The length of its last error and stack, or 0 if it has none.
     pub(super) error_bytes: u32,
-    /// The queue's sequence number at the newest lease that was given one.
-    pub(super) leased_at: u64,
+    /// The queue's sequence number at the newest lease that was given one. From format 8 on, a dead letter has that of its death.
+    pub(super) entered_at: u64,
 }
 
 impl TaskState {
@@ -125,6 +154,7 @@ impl TaskState {
             extra: TaskExtra::default(),
             failed_at: None,
             membership: Membership::default(),
+            terms: StartTerms::default(),
         }
     }
 
@@ -132,14 +162,32 @@ impl TaskState {
         TaskState { extra: TaskExtra { group, ..self.extra }, ..self }
     }
 
+    /// Returns the group whose size the task counts towards.
+    pub(super) fn counted_in(&self) -> Option<GroupId> {
+        self.extra.group.or(self.membership.owner)
+    }
+
+    /// Returns the group whose turns, limit and pause apply to the task.
+    pub(super) fn turn_group(&self) -> Option<GroupId> {
+        self.extra.group.or(self.membership.owner.filter(|_| self.terms.shares_owners_turn))
+    }
+
+    /// Whether the state of a new task follows from its body and its position.
+    pub(super) fn is_plain(&self) -> bool {
+        self.membership == Membership::default() && self.terms == StartTerms::default()
+    }
+
     pub(super) fn put(self, update: &mut Update, offset: u64) -> Result<()> {
         let key = state_key(update.channel, offset);
-        let has_membership = self.membership != Membership::default();
+        let has_membership = !self.is_plain();
         if self.extra == TaskExtra::default() && self.failed_at.is_none() && !has_membership {
             return update.put(&key, &self);
         }
         // An optional field can be omitted only if nothing follows it.
         let start = (TaskState { plain_leases: None, ..self }, self.plain_leases, Some(self.extra));
+        if self.terms != StartTerms::default() {
+            return update.put(&key, &(start, self.failed_at, Some(self.membership), Some(self.terms)));
+        }
         if has_membership {
             return update.put(&key, &(start, self.failed_at, Some(self.membership)));
         }
@@ -149,13 +197,13 @@ impl TaskState {
 
 /// The first 128 bits of the SHA-256 digest of a group's name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct GroupId([u64; 2]);
+pub(in crate::machine) struct GroupId([u64; 2]);
 
 impl GroupId {
     /// In an unordered queue, the tasks without a group take their turns as this one.
     pub(super) const NONE: GroupId = GroupId([0; 2]);
 
-    pub(super) fn of(name: &str) -> Self {
+    pub(in crate::machine) fn of(name: &str) -> Self {
         let digest = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
         let [high, low, _, _] = keys::suffix(digest.as_ref());
         GroupId([high, low])
@@ -249,7 +297,11 @@ pub(super) enum Position {
 impl Position {
     /// Whether the task takes up one of its group's places.
     pub(super) fn is_active(self) -> bool {
-        matches!(self, Position::Ready { .. } | Position::Delayed { .. } | Position::Leased { .. })
+        matches!(self, Position::Ready { .. } | Position::Delayed { .. } | Position::Leased { .. }) || self.is_parked()
+    }
+
+    pub(super) fn is_parked(self) -> bool {
+        matches!(self, Position::Blocked { sequence, .. } if sequence & PARKED != 0)
     }
 
     fn table(self) -> Table {
@@ -358,6 +410,19 @@ pub(super) fn read_bodies(map: &dyn Map, channel: ChannelKey, offsets: &[u64]) -
     Ok(page.bodies)
 }
 
+/// Merges the tombstones at the head of an index, once in [`TASKS_PER_HEAD_SCAN`] offsets.
+#[inline]
+pub(super) fn scan_head(update: &Update, offset: u64, index: impl FnOnce() -> Key) -> Result<()> {
+    if offset.is_multiple_of(TASKS_PER_HEAD_SCAN) {
+        let (index, mut visited) = (index().all(), 0);
+        update.map.scan(&index.start, &index.end, Direction::Forward, &mut |_, _| {
+            visited += 1;
+            visited < HEAD_SCAN_ROWS
+        })?;
+    }
+    Ok(())
+}
+
 /// How a task ends.
 #[derive(Clone, Copy)]
 pub(super) enum End<'a> {
@@ -386,17 +451,39 @@ impl Queue {
         self.put_index_row(update, offset, IndexRow { offset, never_leased: None, ready_at: None }, position)
     }
 
-    /// Adds a task to the index that its state names, and stores the state.
-    pub(super) fn link_with_state(&mut self, update: &mut Update, offset: u64, state: TaskState) -> Result<()> {
+    /// Adds a task to the index that its state names, and stores the state. It returns the task's actual position.
+    pub(super) fn link_with_state(
+        &mut self,
+        update: &mut Update,
+        offset: u64,
+        mut state: TaskState,
+    ) -> Result<Position> {
+        // An unordered queue has done this when it chose the position, because the group's row counts its parked tasks.
+        if matches!(state.position, Position::Ready { .. }) && !self.sharing.is_unordered {
+            state.position = self.parking_place(update, &state)?.unwrap_or(state.position);
+        }
+        self.add_rank(update, offset, &mut state)?;
         let is_ready = matches!(state.position, Position::Ready { .. });
-        let is_new = update.has_format_4 && state.leases == 0 && is_ready && state.membership == Membership::default();
+        let is_new = update.has_format_4 && state.leases == 0 && is_ready && state.is_plain();
         let never_leased = is_new.then_some(());
         if is_ready && self.sharing.is_unordered {
             self.put_index_row(update, offset, (offset, never_leased, Some(update.now.time)), state.position)?;
         } else {
             self.put_index_row(update, offset, IndexRow { offset, never_leased, ready_at: None }, state.position)?;
         }
-        state.put(update, offset)
+        state.put(update, offset).map(|()| state.position)
+    }
+
+    /// Links a task that has been unlinked from the position in its state.
+    pub(super) fn link_moved(
+        &mut self,
+        update: &mut Update,
+        offset: u64,
+        state: TaskState,
+        to: Position,
+    ) -> Result<()> {
+        let position = self.link_with_state(update, offset, TaskState { position: to, ..state })?;
+        self.move_in_census(update, offset, &state, position)
     }
 
     fn put_index_row(
@@ -431,16 +518,14 @@ impl Queue {
             self.unmark(update, offset)?;
         }
         update.map.remove(&key)?;
+        scan_head(update, offset, || update.key(position.table()))
+    }
 
-        if offset.is_multiple_of(TASKS_PER_HEAD_SCAN) {
-            let index = update.key(position.table()).all();
-            let mut visited = 0;
-            update.map.scan(&index.start, &index.end, Direction::Forward, &mut |_, _| {
-                visited += 1;
-                visited < HEAD_SCAN_ROWS
-            })?;
-        }
-        Ok(())
+    /// Removes a task from the index that its state names, and from the rank index.
+    #[inline]
+    pub(super) fn unlink_with_state(&mut self, update: &mut Update, offset: u64, state: &TaskState) -> Result<()> {
+        self.remove_rank(update, offset, state)?;
+        self.unlink(update, offset, state.position)
     }
 
     /// Moves a task to another position, and stores its state.
@@ -449,9 +534,9 @@ impl Queue {
             let start = LeaseStart::read(update.map, update.channel, offset, state.position)?;
             self.relink_with_start(update, offset, state, to, start)?;
         } else {
-            self.unlink(update, offset, state.position)?;
-            let position = self.on_moved(update, &state, to)?;
-            self.link_with_state(update, offset, TaskState { position, ..state })?;
+            self.unlink_with_state(update, offset, &state)?;
+            let position = self.on_moved(update, offset, &state, to)?;
+            self.link_moved(update, offset, state, position)?;
         }
         match state.extra.group {
             _ if self.sharing.is_unordered => Ok(()),
@@ -469,10 +554,11 @@ impl Queue {
         to: Position,
         start: Option<LeaseStart<impl Serialize>>,
     ) -> Result<()> {
-        self.unlink(update, offset, state.position)?;
-        self.on_moved(update, &state, to)?;
+        self.unlink_with_state(update, offset, &state)?;
+        self.on_moved(update, offset, &state, to)?;
+        self.move_in_census(update, offset, &state, to)?;
         self.put_index_row(update, offset, LeasedRow { offset, start }, to)?;
-        TaskState { position: to, ..state }.put(update, offset)
+        TaskState { position: to, terms: StartTerms { is_ranked: false, ..state.terms }, ..state }.put(update, offset)
     }
 
     /// Removes a task without freeing its place in its group.
@@ -486,8 +572,10 @@ impl Queue {
         if self.keeps_records() {
             self.record(update, offset, state, end)?;
         }
-        self.unlink(update, offset, state.position)?;
+        self.unlink_with_state(update, offset, &state)?;
         self.uncount(update, offset, &state)?;
+        self.remove_from_census(update, offset, &state)?;
+        unset_latest(update, offset, &state)?;
         self.remove_error(update, offset, &mut state)?;
         update.map.remove(&state_key(update.channel, offset))?;
         update.map.remove(&body_key(update.channel, offset))?;

@@ -4,22 +4,20 @@
 //! current round on. A lease therefore takes the first rows of that index as usual, and its cost does not depend on the number of groups.
 //! Rounds are never rewritten, so the cancellation of a ready task does not move the later ones up.
 //!
-//! A ready or leased task has one of its group's `group_limit` *places*. An *exclusive* task, which was added as a replacement, also needs
+//! A ready, parked or leased task has one of its group's `group_limit` *places*. An *exclusive* task, which was added as a replacement, also needs
 //! the group's one exclusive place. A task that is due and lacks a place is blocked. After every change, no blocked task could get one.
 
 use serde::{Deserialize, Serialize};
 
 use super::groups::Replaceable;
-use super::rows::{GroupId, Position, TaskState, state_key};
+use super::priorities::Stored;
+use super::rows::{EXCLUSIVE, GroupId, Position, TaskState, state_key};
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
 use crate::machine::map::{Map, Result};
 use crate::machine::rows;
 use crate::machine::update::Update;
 use crate::protocol::{ChannelKey, TaskList};
-
-/// Set in the sequence number of a blocked exclusive task. Those have their own range of the index, so that others can pass them.
-pub(super) const EXCLUSIVE: u64 = 1 << 63;
 
 /// A group has a row while it has tasks other than dead letters.
 #[derive(Default, Serialize, Deserialize)]
@@ -30,10 +28,21 @@ pub(super) struct GroupRow {
     blocked_ordinary: u64,
     blocked_exclusive: u64,
     is_exclusive_place_taken: bool,
-    /// The round of the last task that became ready.
+    /// The round of the last task that became ready. From format 8 on, no ready task has a later one.
     last_round: u64,
     /// The last exclusive task that was added.
     pub(super) replaceable: Option<Replaceable>,
+    /// [`GroupRow::write`] stores it from format 8 on.
+    #[serde(skip_serializing, deserialize_with = "rows::trailing_or_default")]
+    holders: Holders,
+}
+
+/// The part of a group's row that format 8 has added.
+#[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Holders {
+    parked: u64,
+    /// The task that has the exclusive place, unless it is leased or has had that place since an earlier format.
+    waiting_exclusive: Option<u64>,
 }
 
 fn key(channel: ChannelKey, group: GroupId) -> Key {
@@ -47,7 +56,36 @@ impl GroupRow {
 
     fn write(&self, update: &mut Update, group: GroupId) -> Result<()> {
         let key = key(update.channel, group);
-        if self.leased > 0 || self.has_waiting_task() { update.put(&key, self) } else { update.map.remove(&key) }
+        if self.leased == 0 && !self.has_waiting_task() {
+            update.map.remove(&key)
+        } else if update.has_format_8 && self.holders != Holders::default() {
+            update.put(&key, &(self, Some(&self.holders)))
+        } else {
+            update.put(&key, self)
+        }
+    }
+
+    pub(super) fn waiting_exclusive(&self) -> Option<u64> {
+        self.holders.waiting_exclusive
+    }
+
+    /// Whether the exclusive place is free, or can be taken from a task that waits.
+    pub(super) fn can_start_exclusive(&self) -> bool {
+        !self.is_exclusive_place_taken || self.holders.waiting_exclusive.is_some()
+    }
+
+    /// Counts two tasks of one group at the positions that they have exchanged.
+    pub(super) fn exchange(update: &mut Update, moves: &[(Stored, Position); 2]) -> Result<()> {
+        let [((_, first), _), _] = moves;
+        let group = first.turn_group().unwrap_or(GroupId::NONE);
+        let mut row = GroupRow::read(update.map, update.channel, group)?;
+        for ((_, state), _) in moves {
+            row.record(state.position, state.membership.is_exclusive, None);
+        }
+        for ((offset, state), to) in moves {
+            row.record(*to, state.membership.is_exclusive, Some(*offset));
+        }
+        row.write(update, group)
     }
 
     /// Returns the number of its tasks that are ready, leased or delayed, as `list` says.
@@ -60,7 +98,7 @@ impl GroupRow {
     }
 
     pub(super) fn has_waiting_task(&self) -> bool {
-        self.ready + self.delayed + self.blocked_ordinary + self.blocked_exclusive > 0
+        self.ready + self.delayed + self.blocked_ordinary + self.blocked_exclusive + self.holders.parked > 0
     }
 
     fn counter(&mut self, position: Position, is_exclusive: bool) -> Option<&mut u64> {
@@ -68,19 +106,22 @@ impl GroupRow {
             Position::Ready { .. } => Some(&mut self.ready),
             Position::Leased { .. } => Some(&mut self.leased),
             Position::Delayed { .. } => Some(&mut self.delayed),
+            Position::Blocked { .. } if position.is_parked() => Some(&mut self.holders.parked),
             Position::Blocked { .. } if is_exclusive => Some(&mut self.blocked_exclusive),
             Position::Blocked { .. } => Some(&mut self.blocked_ordinary),
             Position::Dead { .. } => None,
         }
     }
 
-    /// Counts a task at a position, or with `is_there` false no longer counts it.
-    fn record(&mut self, position: Position, is_exclusive: bool, is_there: bool) {
+    /// Counts a task at a position, or without its `offset` no longer counts it.
+    fn record(&mut self, position: Position, is_exclusive: bool, offset: Option<u64>) {
+        let (is_there, is_leased) = (offset.is_some(), matches!(position, Position::Leased { .. }));
         if let Some(count) = self.counter(position, is_exclusive) {
             *count = if is_there { *count + 1 } else { count.saturating_sub(1) };
         }
-        if is_exclusive && matches!(position, Position::Ready { .. } | Position::Leased { .. }) {
+        if is_exclusive && (is_leased || position.is_parked() || matches!(position, Position::Ready { .. })) {
             self.is_exclusive_place_taken = is_there;
+            self.holders.waiting_exclusive = offset.filter(|_| !is_leased);
         }
     }
 }
@@ -88,21 +129,34 @@ impl GroupRow {
 impl Queue {
     fn has_place(&self, group: GroupId, row: &GroupRow, is_exclusive: bool) -> bool {
         let limit = self.extra.options.group_limit.max(1).into();
-        let is_below_limit = group == GroupId::NONE || row.ready + row.leased < limit;
+        let is_below_limit = group == GroupId::NONE || row.ready + row.leased + row.holders.parked < limit;
         is_below_limit && !(is_exclusive && row.is_exclusive_place_taken)
     }
 
     /// Returns the position of a task that is due: its group's next turn, or the end of the blocked tasks.
-    fn next_turn(&mut self, update: &Update, group: GroupId, row: &mut GroupRow, is_exclusive: bool) -> Position {
+    fn next_turn(
+        &mut self,
+        update: &Update,
+        group: GroupId,
+        row: &mut GroupRow,
+        state: &TaskState,
+    ) -> Result<Position> {
+        let is_exclusive = state.membership.is_exclusive;
         self.sequence += 1;
         if !self.has_place(group, row, is_exclusive) {
             let sequence = self.sequence | if is_exclusive { EXCLUSIVE } else { 0 };
-            return Position::Blocked { group, sequence, due: update.due_now() };
+            return Ok(Position::Blocked { group, sequence, due: update.due_now() });
+        }
+        if let Some(parked) = self.parking_place(update, state)? {
+            return Ok(parked);
         }
         // The current round takes no more tasks, so it ends. The upper bound gives back the turns of cancelled tasks.
         let first = self.sharing.round + 1;
-        row.last_round = (row.last_round + 1).clamp(first, first + row.ready);
-        Position::Ready { time: row.last_round, sequence: self.sequence }
+        // A task with a negative priority must still follow all ready tasks of its group, as `priorities` explains.
+        let follows_all = state.terms.priority < 0 && row.ready > 0;
+        let round = (row.last_round + 1).clamp(first, if follows_all { u64::MAX } else { first + row.ready });
+        row.last_round = if update.has_format_8 && row.ready > 0 { round.max(row.last_round) } else { round };
+        Ok(Position::Ready { time: round, sequence: self.sequence })
     }
 
     /// Gives the group's free places to the tasks that have been blocked for longest.
@@ -123,11 +177,11 @@ impl Queue {
             let state: TaskState = rows::require(update.map, &state_key(update.channel, offset))?;
             let is_exclusive = state.membership.is_exclusive;
             update.spend(1);
-            self.unlink(update, offset, state.position)?;
-            row.record(state.position, is_exclusive, false);
-            let position = self.next_turn(update, group, row, is_exclusive);
-            row.record(position, is_exclusive, true);
-            self.link_with_state(update, offset, TaskState { position, ..state })?;
+            self.unlink_with_state(update, offset, &state)?;
+            row.record(state.position, is_exclusive, None);
+            let position = self.next_turn(update, group, row, &state)?;
+            row.record(position, is_exclusive, Some(offset));
+            self.link_moved(update, offset, state, position)?;
         }
     }
 
@@ -136,23 +190,27 @@ impl Queue {
     pub(super) fn take_turn(
         &mut self,
         update: &mut Update,
-        state: &TaskState,
+        (offset, state): (u64, &TaskState),
         from: Option<Position>,
         to: Position,
         replaceable: Option<Replaceable>,
     ) -> Result<Position> {
-        let (group, is_exclusive) = (state.extra.group.unwrap_or(GroupId::NONE), state.membership.is_exclusive);
+        let (group, is_exclusive) = (state.turn_group().unwrap_or(GroupId::NONE), state.membership.is_exclusive);
         let mut row = GroupRow::read(update.map, update.channel, group)?;
         row.replaceable = replaceable.or(row.replaceable);
         if let Some(from) = from {
-            row.record(from, is_exclusive, false);
+            row.record(from, is_exclusive, None);
         }
         let to = match (from, to) {
             // A replacement keeps the turn of the old task.
             _ if from == Some(to) => to,
+            // A task that returns from a pause keeps its place.
+            (Some(from), Position::Ready { .. }) if from.is_parked() && replaceable.is_none() => {
+                self.next_turn(update, group, &mut row, state)?
+            }
             (_, Position::Ready { .. }) => {
                 self.unblock(update, group, &mut row)?;
-                self.next_turn(update, group, &mut row, is_exclusive)
+                self.next_turn(update, group, &mut row, state)?
             }
             (Some(Position::Ready { time: round, .. }), Position::Leased { .. }) => {
                 self.sharing.round = round;
@@ -160,7 +218,7 @@ impl Queue {
             }
             _ => to,
         };
-        row.record(to, is_exclusive, true);
+        row.record(to, is_exclusive, Some(offset));
         // A task that stays blocked has no index row at this point, and frees no place.
         if !matches!(to, Position::Blocked { .. }) {
             self.unblock(update, group, &mut row)?;
@@ -170,15 +228,25 @@ impl Queue {
 
     /// Calls [`Queue::take_turn`] for an existing task, if the queue is unordered.
     #[inline]
-    pub(super) fn on_moved(&mut self, update: &mut Update, state: &TaskState, to: Position) -> Result<Position> {
-        if self.sharing.is_unordered { self.take_turn(update, state, Some(state.position), to, None) } else { Ok(to) }
+    pub(super) fn on_moved(
+        &mut self,
+        update: &mut Update,
+        offset: u64,
+        state: &TaskState,
+        to: Position,
+    ) -> Result<Position> {
+        if self.sharing.is_unordered {
+            self.take_turn(update, (offset, state), Some(state.position), to, None)
+        } else {
+            Ok(to)
+        }
     }
 
     /// Takes a deleted task out of its group's row.
     pub(super) fn leave_turns(&mut self, update: &mut Update, state: &TaskState) -> Result<()> {
-        let group = state.extra.group.unwrap_or(GroupId::NONE);
+        let group = state.turn_group().unwrap_or(GroupId::NONE);
         let mut row = GroupRow::read(update.map, update.channel, group)?;
-        row.record(state.position, state.membership.is_exclusive, false);
+        row.record(state.position, state.membership.is_exclusive, None);
         self.unblock(update, group, &mut row)?;
         row.write(update, group)
     }

@@ -1,7 +1,10 @@
 //! Adds tasks to a work queue within its limits, and makes delayed tasks ready when they are due.
 
 use super::groups::{Joining, Replaceable, group_charge};
-use super::rows::{Body, GroupId, LongBody, Membership, Position, TASK_CHARGE, TaskState, read_body, state_key};
+use super::rows::{
+    Body, GroupId, LongBody, Membership, Position, StartTerms, TASK_CHARGE, TaskState, read_body, state_key,
+};
+use super::successors::{set_latest, short_identity};
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Table};
 use crate::machine::map::Result;
@@ -29,6 +32,16 @@ impl<'a> TaskParts<'a> {
         };
         GroupRun::expand(&self.options.groups).zip(first.iter().copied().chain(std::iter::repeat(rest)))
     }
+
+    /// Iterates over the priority of each task, without end.
+    pub(super) fn priorities(self) -> impl Iterator<Item = i8> {
+        self.options.priorities.iter().copied().chain(std::iter::repeat(0))
+    }
+
+    /// Whether a task with an identity keeps the older ones with that identity from being retried.
+    pub(super) fn supersedes(self, update: &Update) -> bool {
+        update.has_format_8 && self.options.run.is_none()
+    }
 }
 
 impl Queue {
@@ -49,7 +62,7 @@ impl Queue {
             // Each task replaces the one before it.
             let last = tasks.last().map(std::slice::from_ref).unwrap_or_default();
             let group = GroupRun::expand(groups).next().flatten();
-            if let Some(old) = self.find_replaced(update, group.map(GroupId::of), shared)? {
+            if let Some(old) = self.find_replaced(update, group.map(GroupId::of), shared, parts)? {
                 let growth = bytes(last).saturating_sub(old.state.size.into());
                 let charge = (frames(last) + group_charge(group)).saturating_sub(old.state.frame_bytes);
                 return Ok(if growth > self.bytes_max.saturating_sub(self.bytes) {
@@ -62,7 +75,7 @@ impl Queue {
         } else {
             (tasks, groups.iter().map(|run| u64::from(run.count) * group_charge(run.group.as_deref())).sum())
         };
-        if !self.groups_have_room(update, parts, tasks.len())? {
+        if !self.groups_have_room(update, parts, tasks)? {
             return Ok(Err(Refusal::TaskGroupFull));
         }
         let count = tasks.len() as u64;
@@ -74,7 +87,11 @@ impl Queue {
 
     pub(in crate::machine) fn append(&mut self, update: &mut Update, append: &Append, parts: TaskParts) -> Result<()> {
         let (owner, is_unordered) = (parts.options.owner.as_deref().map(GroupId::of), self.sharing.is_unordered);
-        for (Message { size, frame }, (name, terms)) in append.messages.iter().zip(parts.expand()) {
+        if update.has_format_8 {
+            self.start_census(update);
+        }
+        let tasks = append.messages.iter().zip(parts.expand()).zip(parts.priorities());
+        for ((Message { size, frame }, (name, terms)), priority) in tasks {
             let due = update.wall_clock.due(terms.wait, append.time, update.now.time);
             self.last += 1;
             self.controls.totals.added += u64::from(update.has_format_4);
@@ -87,23 +104,18 @@ impl Queue {
             let (offset, identity) = (self.last, terms.identity);
             let is_exclusive = is_unordered && identity.is_some();
             let membership = Membership { is_exclusive, owner: owner.filter(|_| group.is_none()) };
-            let state_at =
-                |position| TaskState { membership, ..TaskState::new(*size, frame_bytes, position) }.in_group(group);
-            let position = match self.find_replaced(update, group, terms)? {
-                Some(old) => self.replace(update, old, offset, (terms.wait, due))?,
-                None if is_unordered => {
-                    let wanted = self.waiting_position(update, due);
-                    let replaceable = identity.map(|identity| Replaceable { offset, identity });
-                    self.take_turn(update, &state_at(wanted), None, wanted, replaceable)?
-                }
-                None => self.join_group(
-                    update,
-                    group,
-                    Joining { offset, due, sizes: Some((*size, frame_bytes)), identity },
-                )?,
+            let is_prioritized = is_unordered || group.is_none();
+            let start_terms = StartTerms {
+                priority: if is_prioritized { priority } else { 0 },
+                shares_owners_turn: update.has_format_8 && is_unordered && membership.owner.is_some(),
+                identity: identity.filter(|_| group.is_some() && parts.supersedes(update)).map(short_identity),
+                ..StartTerms::default()
             };
+            let unplaced = TaskState::new(*size, frame_bytes, Position::Delayed { due, sequence: 0 }).in_group(group);
+            let mut state = TaskState { membership, terms: start_terms, ..unplaced };
+            let position = self.place(update, (offset, &mut state), (terms, due), parts)?;
 
-            let has_state = group.is_some() || is_unordered || membership.owner.is_some();
+            let has_state = group.is_some() || is_unordered || !state.is_plain() || self.grouping.negative > 0;
             let first_position = match position {
                 Position::Ready { time, sequence } if !has_state => (time, sequence),
                 _ if has_state && update.wall_clock.has_format_7() => (0, 0),
@@ -114,14 +126,40 @@ impl Queue {
                 .then(|| LongBody { first_position, group: name.map(str::to_owned) });
             Body { size: *size, time: append.time, long }.put(update, offset, &frame.0)?;
             if has_state {
-                let state = state_at(position);
                 self.count_new(update, offset, &state)?;
-                self.link_with_state(update, offset, state)?;
+                state.position = self.link_with_state(update, offset, TaskState { position, ..state })?;
+                self.add_to_census(update, offset, &state, name.or(parts.options.owner.as_deref()))?;
+                set_latest(update, offset, &state, terms.wait.until().is_some())?;
             } else {
                 self.link(update, offset, position)?;
             }
         }
         Ok(())
+    }
+
+    /// Returns the position of a new task, and deletes any task that it replaces.
+    #[inline]
+    fn place(
+        &mut self,
+        update: &mut Update,
+        (offset, state): (u64, &mut TaskState),
+        (terms, mut due): (Terms, Due),
+        parts: TaskParts,
+    ) -> Result<Position> {
+        let (group, identity) = (state.extra.group, terms.identity);
+        if let Some(identified) = group.zip(identity) {
+            if let Some(old) = self.find_replaced(update, group, terms, parts)? {
+                return self.replace(update, old, (offset, state), (terms.wait, due));
+            }
+            due = self.supersede(update, identified, state, (terms.wait.until().is_some(), due))?;
+        }
+        if self.sharing.is_unordered {
+            let wanted = self.waiting_position(update, due);
+            let replaceable = identity.map(|identity| Replaceable { offset, identity });
+            return self.take_turn(update, (offset, state), None, wanted, replaceable);
+        }
+        let sizes = state.is_plain().then_some((state.size, state.frame_bytes));
+        self.join_group(update, group, Joining { offset, due, sizes, identity })
     }
 
     /// Ends a task's delay or backoff. A blocked task still waits for the earlier tasks of its group.

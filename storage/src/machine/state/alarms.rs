@@ -12,11 +12,11 @@ use crate::machine::wall_clock::ClockReading;
 use crate::protocol::ChannelKey;
 
 /// How many rows of a step's budget the search for a channel uses. It may load a block from every run of the store.
-const CHANNEL_ROWS: usize = 8;
+pub(super) const CHANNEL_ROWS: usize = 8;
 
 impl Machine {
     pub(super) fn set_clock(&mut self, map: &mut dyn Map, reading: Option<ClockReading>) -> Result<()> {
-        self.format = FORMAT_7;
+        self.format = self.format.max(FORMAT_7);
         self.wall_clock.set(map, reading, self.now.time, self.totals.tasks.delayed > 0)
     }
 

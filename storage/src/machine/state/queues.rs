@@ -10,7 +10,7 @@ use crate::machine::entry::Effect;
 use crate::machine::header::{Content, Queue, QueueControls};
 use crate::machine::map::{Map, Result};
 use crate::machine::queue::{self, Selection, TaskReader};
-use crate::machine::wall_clock::Deadline;
+use crate::machine::summary::FORMAT_8;
 use crate::protocol::{
     ChannelKey, Cursor, DeadLetter, Lease, ListPosition, QueueActivity, QueueStats, Refusal, Task, TaskInfo, TaskList,
     TaskResult,
@@ -131,17 +131,15 @@ impl Machine {
         // A paused queue does not count as failing, because an operator has dealt with it. Nor does one with only dead letters.
         let is_working = !throttle.is_paused() && stats.counts.ready + stats.counts.delayed + stats.counts.leased > 0;
         let failing_ms = Some(if is_working { header.queue_tracking().failures.duration_ms(time) } else { 0 });
-        let pause_ends = header.queue_sharing().pause_ends().filter_map(|end| match self.wall_clock.deadline(end) {
-            Deadline::Log(time) => self.wall_clock.at(time),
-            Deadline::Wall(time) => Some(time),
-        });
         Ok(QueueActivity {
             is_paused: throttle.is_paused(),
             waiting_workers,
             totals,
             stalled_ms,
             failing_ms,
-            paused_until: pause_ends.max(),
+            paused_until: header.queue_sharing().pause_ends.wall_time(&self.wall_clock),
+            as_of: (self.format >= FORMAT_8).then(|| self.as_of(channel, &header.content)),
+            paused_groups: header.queue_grouping().paused_groups,
         })
     }
 
@@ -163,7 +161,12 @@ impl Machine {
     }
 
     /// Returns `None` unless the channel is a queue. `time` may be after the last entry.
-    fn tasks<'a>(&'a self, map: &'a dyn Map, channel: ChannelKey, time: u64) -> Result<Option<TaskReader<'a>>> {
+    pub(super) fn tasks<'a>(
+        &'a self,
+        map: &'a dyn Map,
+        channel: ChannelKey,
+        time: u64,
+    ) -> Result<Option<TaskReader<'a>>> {
         let (now, clock) = (self.now.at(time.max(self.now.time)), &self.wall_clock);
         let reader = |queue: Queue| TaskReader { map, channel, queue, now, clock };
         Ok(if let Content::Queue(queue) = self.headers.get(map, channel)?.content { Some(reader(queue)) } else { None })

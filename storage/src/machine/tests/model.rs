@@ -115,6 +115,7 @@ impl Channel {
         let (group, error, frame) = (item.group.clone(), item.error.clone(), item.message.frame.clone());
         let (attempts, leases, time) = (item.attempts, item.serial, item.time);
         Some(TaskInfo {
+            placement: Placement::default(),
             execution: Execution::default(),
             cursor: self.cursor(offset),
             status,
@@ -317,6 +318,12 @@ impl Channel {
             | Operation::Resume
             | Operation::Run(_)
             | Operation::Postpone { .. }
+            | Operation::PostponeGroup { .. }
+            | Operation::PauseGroup { .. }
+            | Operation::ResumeGroup(_)
+            | Operation::CancelWholeGroup { .. }
+            | Operation::CancelAsOf { .. }
+            | Operation::RetryAsOf { .. }
             | Operation::PauseFor { .. }
             | Operation::Schedule(_)
             | Operation::Import(_)
@@ -414,6 +421,7 @@ impl Channel {
             item.serial += 1;
             let lease = Lease { task, serial: item.serial };
             Task {
+                priority: 0,
                 lease,
                 attempt: item.attempts,
                 time: item.time,

@@ -12,15 +12,19 @@ use crate::protocol::{
 #[inline]
 fn layout(append: &Append) -> Layout {
     // The pattern names every field, so that a new one does not compile until it has a layout.
-    let AppendOptions { keys, strict, feeds, records, groups, terms, owner, forbidden_schedules, run } =
+    let AppendOptions { keys, strict, feeds, records, groups, terms, priorities, owner, forbidden_schedules, run } =
         append.options();
     let checks_author = owner.is_some() || forbidden_schedules.is_some();
     let replaces =
         matches!(terms, TaskTerms::Shared(Terms { wait, identity: Some(_) }) if *wait == Wait::For(append.delay_ms));
-    debug_assert!(run.is_none() || replaces && !checks_author, "no layout holds a run with these options");
+    debug_assert!(
+        run.is_none() || replaces && !checks_author && priorities.is_empty(),
+        "no layout holds a run with these options"
+    );
     match (run.as_deref(), terms) {
         (Some(ScheduledRun::Stored(..)), _) => Layout::AppendStoredRun,
         (Some(ScheduledRun::Configured(_)), _) => Layout::AppendConfiguredRun,
+        _ if !priorities.is_empty() => Layout::AppendWithPriorities,
         _ if checks_author => Layout::AppendWithTerms,
         _ if replaces => Layout::AppendReplacing,
         (_, TaskTerms::Each(terms)) if terms.iter().all(|task| task.wait.until().is_none()) => Layout::AppendWithDelays,
@@ -40,6 +44,7 @@ pub(super) fn format(append: &Append) -> u32 {
     // The settings of a feed switch the store only to format 7.
     let mut feeds = options.records.iter().flat_map(|records| &records.targets);
     for_settings.max(match layout(append) {
+        Layout::AppendWithPriorities => 8,
         _ if feeds.any(|feed| feed.settings.kind.format() == 7) => 7,
         Layout::AppendWithTerms | Layout::AppendStoredRun => 7,
         Layout::AppendWithDelays => 6,
@@ -62,7 +67,7 @@ pub(super) fn encode<S: Serializer>(append: &Append, out: S) -> Result<S::Ok, S:
 
 fn encode_with_options<S: Serializer>(append: &Append, plain: impl Serialize, out: S) -> Result<S::Ok, S::Error> {
     let (layout, quota) = (layout(append), &append.quota);
-    let AppendOptions { keys, strict, feeds, records, groups, terms, owner, forbidden_schedules, run } =
+    let AppendOptions { keys, strict, feeds, records, groups, terms, priorities, owner, forbidden_schedules, run } =
         append.options();
     let (start, common) = ((layout, plain), (keys, quota, groups, feeds, records));
     let identity = if let TaskTerms::Shared(terms) = terms { terms.identity } else { None };
@@ -75,10 +80,11 @@ fn encode_with_options<S: Serializer>(append: &Append, plain: impl Serialize, ou
         (_, Some(ScheduledRun::InQueue(offer)), ..) => (start, replacement(Some(offer))).serialize(out),
         (Layout::AppendReplacing, ..) => (start, replacement(None)).serialize(out),
         (Layout::AppendWithDelays, ..) => (start, common, strict, TermsOfEach(append, layout)).serialize(out),
-        (Layout::AppendWithTerms, ..) => {
+        (Layout::AppendWithTerms | Layout::AppendWithPriorities, ..) => {
             let none = ForbiddenSchedules::default();
             let forbidden = forbidden_schedules.as_ref().unwrap_or(&none);
-            (start, common, strict, TermsOfEach(append, layout), owner, forbidden).serialize(out)
+            let fields = (start, common, strict, TermsOfEach(append, layout), owner, forbidden);
+            if priorities.is_empty() { fields.serialize(out) } else { (fields, priorities).serialize(out) }
         }
         (Layout::AppendWithStrictKeys, .., Some(strict)) => (start, common, strict).serialize(out),
         (Layout::AppendWithFeeds, _, Some(feeds), _) => (start, quota, feeds).serialize(out),
@@ -156,11 +162,14 @@ fn decode_options<'de, A: SeqAccess<'de>>(
             let terms = delays.into_iter().map(|(delay_ms, identity)| Terms { wait: Wait::For(delay_ms), identity });
             (options.strict, options.terms) = (strict, TaskTerms::Each(terms.collect()));
         }
-        Layout::AppendWithTerms => {
+        Layout::AppendWithTerms | Layout::AppendWithPriorities => {
             let (strict, terms, owner, forbidden) = next(input)?;
             (options.strict, options.terms, options.owner) = (strict, TaskTerms::new(terms, &options.groups), owner);
             options.forbidden_schedules =
                 Some(forbidden).filter(|forbidden| *forbidden != ForbiddenSchedules::default());
+            if layout == Layout::AppendWithPriorities {
+                options.priorities = next(input)?;
+            }
         }
         _ => {}
     }
@@ -176,10 +185,22 @@ impl Append {
     pub fn estimated_bytes(&self) -> usize {
         let messages: usize = self.messages.iter().map(|message| ITEM_BYTES + message.frame.0.len()).sum();
         let Some(options) = self.options.as_deref() else { return messages };
-        let AppendOptions { keys, strict, feeds, records, groups, terms: _, owner, forbidden_schedules, run } = options;
+        let AppendOptions {
+            keys,
+            strict,
+            feeds,
+            records,
+            groups,
+            terms: _,
+            priorities,
+            owner,
+            forbidden_schedules,
+            run,
+        } = options;
         let records = records.iter().flat_map(|records| &records.records);
         messages
             + size_of_val(&keys[..])
+            + priorities.len()
             + feeds.as_ref().map_or(0, |feeds| feeds.name.len() + size_of_val(&feeds.keys[..]))
             + records.map(|record| ITEM_BYTES + record.message.frame.0.len()).sum::<usize>()
             + groups.iter().map(|run| ITEM_BYTES + run.group.as_ref().map_or(0, String::len)).sum::<usize>()

@@ -1,6 +1,6 @@
 //! Maps each [`Operation`] to and from the *layouts* in which logs and messages between nodes have it. No other module knows them.
 //!
-//! Releases have added a layout whenever an operation got an option, so an append has eleven, a nack five, and a queue's settings five.
+//! Releases have added a layout whenever an operation got an option, so an append has twelve, a nack five, and a queue's settings five.
 //! Decoding converts all of them to the one form that the rest of wrs uses. Encoding picks the oldest layout that holds every field that is
 //! set, as each release has done. A node of an earlier release can therefore read whatever uses only its features, and the store does not
 //! switch to a newer format before it must.
@@ -63,6 +63,13 @@ enum Layout {
     Schedule,
     AppendStoredRun,
     Import,
+    AppendWithPriorities,
+    CancelWholeGroup,
+    CancelAsOf,
+    RetryAsOf,
+    PauseGroup,
+    ResumeGroup,
+    PostponeGroup,
 }
 
 impl Operation {
@@ -77,6 +84,12 @@ impl Operation {
             Operation::Resume | Operation::Run(_) => 4,
             Operation::AckWithResult(..) => 5,
             Operation::Postpone { .. } | Operation::PauseFor { .. } | Operation::Schedule(_) => 7,
+            Operation::CancelWholeGroup { .. }
+            | Operation::CancelAsOf { .. }
+            | Operation::RetryAsOf { .. }
+            | Operation::PauseGroup { .. }
+            | Operation::ResumeGroup(_)
+            | Operation::PostponeGroup { .. } => 8,
             _ => 1,
         }
     }
@@ -111,6 +124,20 @@ impl Serialize for Operation {
                 (Layout::PauseFor, settings, duration_ms, time).serialize(out)
             }
             Operation::Resume => (Layout::Resume,).serialize(out),
+            Operation::CancelWholeGroup { group, as_of, progress } => {
+                (Layout::CancelWholeGroup, group, as_of, progress).serialize(out)
+            }
+            Operation::CancelAsOf { list, group, as_of, progress } => {
+                (Layout::CancelAsOf, list, group, as_of, progress).serialize(out)
+            }
+            Operation::RetryAsOf { group, as_of, progress } => {
+                (Layout::RetryAsOf, group, as_of, progress).serialize(out)
+            }
+            Operation::PauseGroup { settings, group, duration_ms, time } => {
+                (Layout::PauseGroup, settings, group, duration_ms, time).serialize(out)
+            }
+            Operation::ResumeGroup(group) => (Layout::ResumeGroup, group).serialize(out),
+            Operation::PostponeGroup { lease, wait, time } => (Layout::PostponeGroup, lease, wait, time).serialize(out),
             Operation::Schedule(change) => (Layout::Schedule, change).serialize(out),
             Operation::SetOffset { consumer, offset } => (Layout::SetOffset, consumer, offset).serialize(out),
             Operation::Copied(sources) => (Layout::Copied, sources).serialize(out),
@@ -152,7 +179,8 @@ impl<'de> Visitor<'de> for OperationVisitor {
             | Layout::AppendConfiguredRun
             | Layout::AppendStoredRun
             | Layout::AppendWithDelays
-            | Layout::AppendWithTerms) => Operation::Append(append::decode(layout, input)?),
+            | Layout::AppendWithTerms
+            | Layout::AppendWithPriorities) => Operation::Append(append::decode(layout, input)?),
             layout @ (Layout::Nack
             | Layout::NackWithError
             | Layout::NackWithFailure
@@ -182,6 +210,28 @@ impl<'de> Visitor<'de> for OperationVisitor {
                 Operation::PauseFor { settings: next(input)?, duration_ms: next(input)?, time: next(input)? }
             }
             Layout::Resume => Operation::Resume,
+            Layout::CancelWholeGroup => {
+                Operation::CancelWholeGroup { group: next(input)?, as_of: next(input)?, progress: next(input)? }
+            }
+            Layout::CancelAsOf => Operation::CancelAsOf {
+                list: next(input)?,
+                group: next(input)?,
+                as_of: next(input)?,
+                progress: next(input)?,
+            },
+            Layout::RetryAsOf => {
+                Operation::RetryAsOf { group: next(input)?, as_of: next(input)?, progress: next(input)? }
+            }
+            Layout::PauseGroup => Operation::PauseGroup {
+                settings: next(input)?,
+                group: next(input)?,
+                duration_ms: next(input)?,
+                time: next(input)?,
+            },
+            Layout::ResumeGroup => Operation::ResumeGroup(next(input)?),
+            Layout::PostponeGroup => {
+                Operation::PostponeGroup { lease: next(input)?, wait: next(input)?, time: next(input)? }
+            }
             Layout::Schedule => Operation::Schedule(next(input)?),
             Layout::SetOffset => Operation::SetOffset { consumer: next(input)?, offset: next(input)? },
             Layout::Copied => Operation::Copied(next(input)?),
