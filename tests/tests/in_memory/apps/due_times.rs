@@ -172,8 +172,10 @@ fn a_new_time_moves_a_timer_in_both_directions_also_after_a_lease_and_its_group_
 fn a_pause_ends_by_itself_and_never_shortens_another() {
     let mut jobs = Jobs::new(json!({}));
     let now = jobs.app.node.seconds();
-    assert_eq!(jobs.ok("POST", "/pause?for=20s", "")["data"], json!({"for": 20_000}));
-    jobs.ok("POST", "/pause", r#"{"for":"5s"}"#);
+    let longer = jobs.ok("POST", "/pause?for=20s", "")["data"].take();
+    let shorter = jobs.ok("POST", "/pause", r#"{"for":"5s"}"#)["data"].take();
+    assert_eq!((&longer["for"], longer["pausedUntil"].as_u64().unwrap() / 1_000), (&json!(20_000), now + 20));
+    assert_eq!(shorter, json!({"for": 5_000, "paused": true, "pausedUntil": longer["pausedUntil"]}));
     assert_eq!(jobs.pause_state(), json!([true, now + 20]));
     jobs.add(&["task"]);
     let request = jobs.wait_for_task();

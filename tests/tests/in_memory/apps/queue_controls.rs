@@ -89,7 +89,7 @@ fn a_pause_holds_back_every_kind_of_worker_until_a_resume() {
     assert_eq!(jobs.patch(json!({"attempts": 3})).1["data"]["paused"], true);
     jobs.app.wait(2 * SECOND);
     assert_eq!((jobs.counts(), jobs.field("waitingWorkers")), ([3, 0, 0, 0], json!(3)));
-    assert_eq!(jobs.error("POST", "/resume?group=a"), "400 malformed");
+    assert_eq!(jobs.error("POST", "/resume?user=a"), "400 malformed");
     jobs.ok("POST", "/resume", "");
     jobs.app.wait(SECOND);
     assert_eq!(
