@@ -66,15 +66,15 @@ fn pick(object: &Value, fields: &[&str]) -> Value {
 #[test]
 fn every_way_to_publish_takes_a_priority_and_confirms_it() {
     let mut jobs = named(&json!({"keep": "1h"}));
-    for priority in [-100, 0, 100] {
+    for priority in [0, 100, -100] {
         let shown = (priority != 0).then_some(priority);
         assert_eq!(jobs.published(API_TOKEN, &json!({"priority": priority}), &["priority"]), json!([shown]));
     }
     let priorities = |tasks: &[Value]| Vec::from_iter(tasks.iter().map(|task| task["priority"].as_i64()));
-    let expected = [[Some(100); 3], [None; 3], [Some(-100); 3]].concat();
-    assert_eq!(priorities(jobs.ok("GET", "/tasks", "")["data"].as_array().unwrap()), expected);
+    let listed = priorities(jobs.ok("GET", "/tasks", "")["data"].as_array().unwrap());
+    assert_eq!(listed, [[None; 3], [Some(100); 3], [Some(-100); 3]].concat());
     let tasks = jobs.lease("limit=9");
-    assert_eq!(priorities(&tasks), expected);
+    assert_eq!(priorities(&tasks), [[Some(100); 3], [None; 3], [Some(-100); 3]].concat());
 
     jobs.settle(&tasks[0], "ack");
     jobs.settle(&tasks[1], "nack?dead=true");
@@ -174,7 +174,7 @@ fn a_cancel_of_a_group_ends_its_waiting_and_running_tasks_and_keeps_its_dead_let
 
     let cancelled = jobs.ok("POST", "/tasks/all/cancel?group=acme", "")["data"].take();
     assert_eq!(cancelled, json!({"count": 3_003, "group": "acme"}));
-    assert_eq!(jobs.app.metric("wrs_tasks_cancelled_total"), 3_003);
+    assert_eq!(jobs.app.metric(r#"wrs_tasks_deleted_total{reason="cancelled"}"#), 3_003);
     jobs.settle(&running, "nack");
     jobs.ok("POST", "/messages?group=acme", "new");
     assert_eq!(jobs.work_off(), ["other", "new"]);

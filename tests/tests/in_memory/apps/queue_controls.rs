@@ -155,7 +155,8 @@ fn only_the_last_unleased_replacement_with_the_same_name_is_replaced() {
         [("op", json!("publish")), ("channel", id), ("id", json!(1))].map(|(name, value)| (name.into(), value)),
     );
     let batch = json!({"messages": [first]}).to_string();
-    let receipt = jobs.app.manage("POST", "/messages", &batch);
+    let mut receipt = jobs.app.manage("POST", "/messages", &batch);
+    receipt[0]["repeated"] = json!(true);
     jobs.app.call(&mut socket, &second);
     jobs.app.wait(SECOND);
     assert_eq!(jobs.app.manage("POST", "/messages", &batch), receipt, "a retry replaces nothing");
