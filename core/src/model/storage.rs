@@ -4,9 +4,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wrs_storage::protocol::{
-    Cursor, Founding, Health, LastRun, Leadership, Lease, ListPosition, Operation, QueueStats, Refusal, RunOffer,
-    ScheduleChange, SchedulePosition, ScheduleQuery, Size, Status, StoredSchedule, TakeDetails, Task, TaskInfo,
-    TaskList, Written,
+    Cursor, Founding, GroupList, GroupQuery, Health, LastRun, Leadership, Lease, ListPosition, Operation, QueueStats,
+    Refusal, RunOffer, ScheduleChange, SchedulePosition, ScheduleQuery, Size, Status, StoredSchedule, TakeDetails,
+    Task, TaskInfo, TaskList, Written,
 };
 
 use super::members::Members;
@@ -34,6 +34,8 @@ pub(crate) enum StorageCommand {
     Version12Used,
     /// The partition has storage format 7. This keeps out the nodes that cannot read it.
     Format7Used,
+    /// The same for storage format 8.
+    Format8Used,
     /// Replaces the state with a snapshot's. It is never in the log.
     Replace(StorageState),
 }
@@ -46,6 +48,7 @@ pub(crate) struct StorageState {
     pub(crate) tombstones: SharedSet<u64>,
     /// Whether the partition has storage format 7, and so may have stored schedules.
     pub(crate) has_format_7: bool,
+    pub(crate) has_format_8: bool,
 }
 
 impl StorageState {
@@ -72,6 +75,7 @@ impl StorageState {
             | StorageCommand::Version11Used
             | StorageCommand::Version12Used => {}
             StorageCommand::Format7Used => self.has_format_7 = true,
+            StorageCommand::Format8Used => self.has_format_8 = true,
             StorageCommand::Purged(keys) => {
                 for key in keys {
                     self.tombstones.remove(key);
@@ -155,8 +159,11 @@ pub(crate) enum StorageRequest {
         details: TakeDetails,
     },
     Write(Operation),
-    /// For this many milliseconds, or until it is resumed.
-    Pause(Option<u64>),
+    /// Pauses a group, or else the whole queue. Without a duration, that lasts until it is resumed.
+    Pause {
+        group: Option<String>,
+        duration_ms: Option<u64>,
+    },
     /// Offers a run of the schedule that has this group. `frame` is its task.
     Offer {
         offer: RunOffer,
@@ -176,6 +183,7 @@ pub(crate) enum StorageRequest {
     /// Like `GetTask`, and also finds the record of a finished task.
     GetTaskOrRecord(Cursor),
     DescribeQueue,
+    Groups(GroupQuery),
     /// Gives the partition the channel's current settings.
     Configure,
     /// Asks what these durable channels store.
@@ -200,6 +208,7 @@ pub(crate) enum StorageResponse {
     Written(Written),
     Listed { tasks: Vec<TaskInfo>, next: Option<ListPosition> },
     Queue(QueueStats),
+    Groups(GroupList),
     Sizes(Vec<Size>),
     Failed(StorageError),
 }
@@ -242,6 +251,8 @@ impl StorageError {
             StorageError::Refused(Refusal::TaskGroupFull) => ErrorCode::GroupFull,
             StorageError::Refused(Refusal::ScheduleName) => ErrorCode::Forbidden,
             StorageError::Refused(Refusal::TooManySchedules) => ErrorCode::TooManySchedules,
+            StorageError::Refused(Refusal::TooManyPausedGroups) => ErrorCode::TooManyPausedGroups,
+            StorageError::Refused(Refusal::NoGroup) => ErrorCode::Malformed,
             StorageError::Refused(Refusal::StorageFull | Refusal::GroupFull) => ErrorCode::StorageFull,
             StorageError::Refused(Refusal::TooLarge) => ErrorCode::TaskTooLarge,
             StorageError::Refused(Refusal::LeaseLost) => ErrorCode::LeaseLost,
@@ -286,13 +297,19 @@ impl StorageError {
                 "the queue has reached its \"size\" or \"bytes\", which dead letters count towards; nothing was added"
             }
             StorageError::Refused(Refusal::TaskGroupFull) => {
-                "the group has reached the queue's \"groupSize\", which dead letters count towards; nothing was added"
+                "the group has reached the queue's \"groupSize\" or its share of \"bytes\", which dead letters count towards; nothing was added"
             }
             StorageError::Refused(Refusal::ScheduleName) => {
                 "the name or the group of a schedule requires the API token, or the queue's own token"
             }
             StorageError::Refused(Refusal::TooManySchedules) => {
                 "there are 100,000 stored schedules, which is the limit"
+            }
+            StorageError::Refused(Refusal::TooManyPausedGroups) => {
+                "the queue has 10,000 paused groups, which is the limit; nothing was changed"
+            }
+            StorageError::Refused(Refusal::NoGroup) => {
+                "the task has no group to pause, and is still leased; release it without \"pause\", or pause the whole queue"
             }
             StorageError::Refused(Refusal::StorageFull) => {
                 "the storage has reached WRS_MAX_STORAGE, or its disk is nearly full; nothing was written"
@@ -303,7 +320,7 @@ impl StorageError {
             StorageError::Refused(Refusal::TooLarge) => "the task is larger than the queue's \"bytes\"",
             StorageError::Refused(Refusal::LeaseLost) => "the lease has ended, and another worker may have the task",
             StorageError::Refused(Refusal::Foreign) => {
-                "the lease or cursor does not belong to this channel, or is from before a recovery; list the tasks to get their cursors"
+                "the lease, cursor or \"asOf\" does not belong to this channel, or is from before a recovery; list the tasks to get their cursors"
             }
             StorageError::Refused(Refusal::NotDead) => "the task is not a dead letter",
             StorageError::Refused(Refusal::NotWaiting) => {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::adapter::{Adapter, NodeEvent};
 use super::checked_publish::{Publish, Target, Via, check_user, published_meta};
 use super::io::Io;
-use super::request::{HttpRequest, authorize, channel, refuse_queue};
+use super::request::{HttpRequest, authorize, channel, publish_problem, refuse_queue};
 use crate::api::message_key::KeyParameters;
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
@@ -26,7 +26,7 @@ use crate::client_memory::Charge;
 use crate::codec::meta::MessageMeta;
 use crate::model::pattern::To;
 use crate::model::refusal::PublishError;
-use crate::model::task_options::TaskOptions;
+use crate::model::task_options::{Confirmed, Repeat, TaskOptions};
 
 pub(super) const ID: AdapterId = AdapterId(3);
 
@@ -69,7 +69,7 @@ struct Pending {
     stage: Stage,
     /// For a delayed body, and for replies.
     charge: Option<Charge>,
-    /// The options that the receipt repeats.
+    /// The options that the receipt confirms.
     task: Option<Arc<TaskOptions>>,
     has_strict_keys: bool,
 }
@@ -206,18 +206,22 @@ impl Publishers {
         }
     }
 
-    fn send_receipt(&mut self, io: &mut Io, key: Key, cursor: Option<Cursor>, clients: u64) {
+    fn send_receipt(&mut self, io: &mut Io, key: Key, cursor: Option<Cursor>, clients: u64, repeat: Option<Repeat>) {
         // The request may have timed out, or its connection closed, while the receipt was queued.
         let Some(pending) = self.remove(io, key) else { return };
         debug_assert!(matches!(pending.stage, Stage::Receipt), "{pending:?} awaits no receipt");
         let Some(stream) = io.remove_request(pending.publisher.conn) else { return };
         let is_strict = pending.has_strict_keys;
-        match pending.task.as_deref() {
-            Some(task) if task.group.is_some() || task.wait.until().is_some() => {
-                io.conns().respond(stream, &Response::task_receipt(cursor, clients, task, is_strict))
-            }
-            _ => io.conns().respond(stream, self.receipts.next(cursor, clients, is_strict)),
+        match Confirmed::of(pending.task.as_deref(), repeat) {
+            Some(task) => io.conns().respond(stream, &Response::task_receipt(cursor, clients, task, is_strict)),
+            None => io.conns().respond(stream, self.receipts.next(cursor, clients, is_strict)),
         }
+    }
+
+    fn refuse(&mut self, io: &mut Io, key: Key, refusal: PublishError) {
+        let Some(Pending { publisher, task, .. }) = self.pending.get(&key) else { return };
+        let problem = publish_problem(io.broker, publisher.grant.identity(), task.as_deref(), refusal);
+        self.complete(io, key, |_| Err(problem));
     }
 
     /// The node was evicted. Delayed requests get 503, but other nodes may have stored or delivered these.
@@ -271,8 +275,8 @@ fn unconfirmed(why: &str) -> Problem {
 impl Adapter for Publishers {
     fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
         match notification {
-            Notification::Published { cursor, clients } => self.send_receipt(io, key, cursor, clients),
-            Notification::Refused(refusal) => self.complete(io, key, |_| Err(refusal.into())),
+            Notification::Published { cursor, clients, repeat } => self.send_receipt(io, key, cursor, clients, repeat),
+            Notification::Refused(refusal) => self.refuse(io, key, refusal),
             Notification::Messages(batch) => self.add_replies(io, key, &batch),
             other => debug_assert!(false, "{other:?} is not for a publisher"),
         }

@@ -89,7 +89,7 @@ fn a_pause_holds_back_every_kind_of_worker_until_a_resume() {
     assert_eq!(jobs.patch(json!({"attempts": 3})).1["data"]["paused"], true);
     jobs.app.wait(2 * SECOND);
     assert_eq!((jobs.counts(), jobs.field("waitingWorkers")), ([3, 0, 0, 0], json!(3)));
-    assert_eq!(jobs.error("POST", "/resume?group=a"), "400 malformed");
+    assert_eq!(jobs.error("POST", "/resume?user=a"), "400 malformed");
     jobs.ok("POST", "/resume", "");
     jobs.app.wait(SECOND);
     assert_eq!(
@@ -155,7 +155,8 @@ fn only_the_last_unleased_replacement_with_the_same_name_is_replaced() {
         [("op", json!("publish")), ("channel", id), ("id", json!(1))].map(|(name, value)| (name.into(), value)),
     );
     let batch = json!({"messages": [first]}).to_string();
-    let receipt = jobs.app.manage("POST", "/messages", &batch);
+    let mut receipt = jobs.app.manage("POST", "/messages", &batch);
+    receipt[0]["repeated"] = json!(true);
     jobs.app.call(&mut socket, &second);
     jobs.app.wait(SECOND);
     assert_eq!(jobs.app.manage("POST", "/messages", &batch), receipt, "a retry replaces nothing");
