@@ -331,6 +331,56 @@ pub enum Mutant {
     FollowsFirstReport,
     /// A new leader does not set the clock for the waiting timers.
     SetsClockOnlyWithWrites,
+    /// A task that was replaced while it ran is retried.
+    RetriesSupersededTasks,
+    /// A task whose group was cancelled while it ran is retried.
+    RetriesCancelledTasks,
+    /// A task that waits for its retry outlives a replacement, unless it is the last of its group.
+    KeepsOlderRetries,
+    /// A replacement starts with no attempts.
+    SuccessorForgetsAttempts,
+    /// The successor of a running task does not wait for its backoff.
+    SuccessorSkipsBackoff,
+    /// A replaced task that uses its last attempt does not become a dead letter.
+    SupersededTasksNeverDie,
+    /// A bulk action takes a task that was leased before its count, and has died since.
+    CancelsLaterDeadLetters,
+    /// A bulk action takes a task that was leased after its count.
+    CancelsLaterLeases,
+    /// A bulk action takes the replacement of a task that it has counted.
+    CancelsLaterReplacements,
+    /// Cancelling a group deletes the tasks that its user has added without a group.
+    CancelsTasksOfOwners,
+    /// Each step of cancelling a group passes over one task.
+    CancellationSkipsBetweenSteps,
+    /// A bulk operation on a group reads the whole list.
+    ScansQueueForGroup,
+    /// A schedule's run ends the running one.
+    SupersedesRuns,
+    /// A user's tasks without a group escape the group's limit.
+    OwnersTakeNoTurns,
+    /// A repeat does not get the options that were stored.
+    RepeatsForgetTerms,
+    /// A group is never full by its bytes.
+    IgnoresGroupBytes,
+    /// A turn goes to the first task of the ready index.
+    IgnoresPriorities,
+    /// A task with a negative priority runs before later ones without a priority.
+    NegativePrioritiesPassOthers,
+    /// A replacement with a higher priority waits for one that is only ready.
+    PrioritiesWaitForExclusivePlace,
+    /// A lease takes the tasks that the steps of a group's pause have yet to reach.
+    LeasesUnparkedTasks,
+    /// A task becomes ready in a paused group of an unordered queue.
+    LeasesPausedGroups,
+    /// The timed pause of a group lasts until it is resumed.
+    GroupPausesNeverEnd,
+    /// The groups are listed from the smallest on.
+    ListsSmallestGroups,
+    /// An idle queue never counts the groups that it had before format 8.
+    NeverVisitsOlderQueues,
+    /// The rules of format 8 apply before the log says so.
+    UsesFormat8Early,
 }
 
 impl Mutant {

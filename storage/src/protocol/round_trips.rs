@@ -54,6 +54,7 @@ impl<'de> Deserializer<'de> for &mut Generator {
     type Error = Error;
 
     numbers! {
+        deserialize_i8 visit_i8 i8;
         deserialize_u8 visit_u8 u8;
         deserialize_u16 visit_u16 u16;
         deserialize_u32 visit_u32 u32;
@@ -61,7 +62,7 @@ impl<'de> Deserializer<'de> for &mut Generator {
         deserialize_u128 visit_u128 u128;
     }
 
-    serde::forward_to_deserialize_any! { i8 i16 i32 i64 f32 f64 char str byte_buf unit_struct map identifier ignored_any }
+    serde::forward_to_deserialize_any! { i16 i32 i64 f32 f64 char str byte_buf unit_struct map identifier ignored_any }
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
         Err(serde::de::Error::custom("the generator lacks this kind of value"))

@@ -1,5 +1,5 @@
 //! Timers, pauses, groups and stored schedules under the faults of [`random`], a restore, and one node whose clock steps. Ordered queues
-//! start with delays from before format 7.
+//! start with delays from before format 7. Most runs then switch to format 8.
 //!
 //! The checks use the simulation's own time, which no node sees.
 
@@ -312,10 +312,10 @@ impl Run {
         });
     }
 
-    fn upgrade(&mut self) {
+    fn upgrade(&mut self, format: Request) {
         self.confirm();
         self.has_format_7 = true;
-        self.client.use_format(Request::UseFormat7);
+        self.client.use_format(format);
         self.client.write(QUEUE, Operation::Configure { revision: 1, settings: self.settings() });
         self.confirm();
         self.query_at = Some(0);
@@ -453,7 +453,7 @@ pub(super) fn run(seed: u64) {
         run.act_through_faults(1);
         (1..9).for_each(|seconds| _ = run.add(None, Wait::For(seconds * 1_000)));
     }
-    run.upgrade();
+    run.upgrade(if seed % 8 < 2 { Request::UseFormat7 } else { Request::UseFormat8 });
     run.act_through_faults(6);
     run.restore(3_000, false);
     (1..nodes).for_each(|number| run.world.add_node(RESTORED + number));

@@ -15,7 +15,8 @@ use crate::simulation::{Rng, seeds};
 
 const SEEDS: u64 = 24;
 const GROUPS: [Group; 4] = [None, Some("a"), Some("b"), Some("c")];
-const LISTS: [TaskList; 5] = [TaskList::Ready, TaskList::Delayed, TaskList::Leased, TaskList::Blocked, TaskList::Dead];
+pub(super) const LISTS: [TaskList; 5] =
+    [TaskList::Ready, TaskList::Delayed, TaskList::Leased, TaskList::Blocked, TaskList::Dead];
 
 type Group = Option<&'static str>;
 
@@ -84,7 +85,7 @@ fn due_time(wait: Wait, now: u64) -> Option<u64> {
 
 impl Store {
     /// Returns all pages of a list.
-    fn listed(&self, list: TaskList, group: Option<&str>) -> Vec<TaskInfo> {
+    pub(super) fn listed(&self, list: TaskList, group: Option<&str>) -> Vec<TaskInfo> {
         let (mut tasks, mut after) = (Vec::new(), None);
         loop {
             let selection = (Selection::new(list, group), after);
@@ -98,7 +99,7 @@ impl Store {
     }
 
     /// Does all steps of a bulk operation, and returns the number of its tasks.
-    fn in_steps(&mut self, mut operation: Operation) -> u64 {
+    pub(super) fn in_steps(&mut self, mut operation: Operation) -> u64 {
         let mut total = 0;
         loop {
             match self.write(operation.clone()).unwrap() {

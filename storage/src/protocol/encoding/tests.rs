@@ -61,6 +61,8 @@ fn an_append_gets_the_oldest_layout_that_holds_its_options() {
         (AppendOptions { owner: Some("user".to_owned()), ..tasks([replacement; 2]) }, 34, 7),
         (AppendOptions { forbidden_schedules, ..tasks([now; 2]) }, 34, 7),
         (run(ScheduledRun::Stored(run_offer, 6)), 39, 7),
+        (AppendOptions { priorities: vec![0, -1], ..NONE }, 41, 8),
+        (AppendOptions { priorities: vec![1, 1], ..tasks([replacement; 2]) }, 41, 8),
     ] {
         for quota in [None, QUOTA] {
             check(Operation::Append(Append { quota, ..append(QUEUE) }.with(options.clone())), layout, format);
