@@ -10,8 +10,8 @@ use super::map::{Map, Result};
 use super::spans::Spans;
 use crate::protocol::ChannelKey;
 
-/// The memory of the cached channels. One takes about 650 bytes, and 2 more for each idempotency key.
-pub(super) const CHANNEL_BYTES_MAX: usize = 122 << 20;
+/// The memory of the cached channels. One takes about 680 bytes, and 2 more for each idempotency key.
+pub(super) const CHANNEL_BYTES_MAX: usize = 124 << 20;
 /// A flush evicts the channels that have had no write and no timer for this long.
 const IDLE_MS: u64 = 300_000;
 

@@ -19,8 +19,8 @@
 //! | 7 | `Command::SetClock`, or the first operation that needs it | Delays and pauses on the wall clock, unordered queues, the sizes of groups, and stored schedules |
 //! | 8 | `Command::UseFormat8`, or the first operation that needs it | The census of groups, their pauses and their limit in bytes, priorities, superseded tasks, the turns of owners, and the receipts of repeats |
 //!
-//! A format extends an existing row only by optional last fields. Shards request format 6, format 7 once it is needed, and format 8 once every node has it. The rules of
-//! the earlier formats remain, because replicas replay a log from different checkpoints and must reach identical rows.
+//! A format extends an existing row only by optional last fields. Shards request format 6, and formats 7 and 8 once they are needed.
+//! The rules of the earlier formats remain, because replicas replay a log from different checkpoints and must reach identical rows.
 //!
 //! *Log time* is the replicated clock in the entries. A *generation* ends with each recovery of the store, which ends all leases.
 //!

@@ -129,7 +129,8 @@ impl Queue {
 
     /// Cancels or retries the next batch of a group's tasks for which `selects` returns `true`.
     ///
-    /// A cancellation starts with the newest task. Each deletion would otherwise unblock a task that a worker could lease between two steps.
+    /// A cancellation starts with the newest task. Each deletion would otherwise unblock a task that a worker could lease between two
+    /// steps.
     fn step_in_group(
         &mut self,
         update: &mut Update,

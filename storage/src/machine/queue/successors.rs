@@ -53,7 +53,7 @@ pub(super) fn unset_latest(update: &mut Update, offset: u64, state: &TaskState) 
 }
 
 impl TaskState {
-    /// Whether the task has been leased, or stands in for one that has.
+    /// Whether the task has been leased, or has replaced one that has.
     pub(super) fn has_started(&self) -> bool {
         self.leases > 0 || self.terms.has_inherited
     }

@@ -4,8 +4,9 @@
 //! current round on. A lease therefore takes the first rows of that index as usual, and its cost does not depend on the number of groups.
 //! Rounds are never rewritten, so the cancellation of a ready task does not move the later ones up.
 //!
-//! A ready, parked or leased task has one of its group's `group_limit` *places*. An *exclusive* task, which was added as a replacement, also needs
-//! the group's one exclusive place. A task that is due and lacks a place is blocked. After every change, no blocked task could get one.
+//! A ready, parked or leased task has one of its group's `group_limit` *places*. An *exclusive* task, which was added as a replacement,
+//! also needs the group's one exclusive place. A task that is due and lacks a place is blocked. After every change, no blocked task could
+//! get one.
 
 use serde::{Deserialize, Serialize};
 
