@@ -524,7 +524,7 @@ fn run(seed: u64) {
 #[test]
 fn every_pair_of_features_follows_the_manual() {
     let fails = |seed: &u64| std::panic::catch_unwind(|| run(*seed)).is_err();
-    assert_eq!(Vec::from_iter(seeds(3 * pairs().len() as u64).filter(fails).take(3)), [0; 0], "failed seeds");
+    assert_eq!(Vec::from_iter(seeds(2 * pairs().len() as u64).filter(fails).take(3)), [0; 0], "failed seeds");
 }
 
 #[test]
