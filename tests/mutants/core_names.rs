@@ -518,6 +518,14 @@ faults! {
         KeepsFailuresWhileIdle, "a raw webhook counts as failing after the messages that failed have expired";
     }
 
+    /// Faults that make tasks and the runs of schedules late, with their descriptions.
+    OF_PUNCTUALITY {
+        HidesClosedLinks, "the storage is not told that a link has closed";
+        HidesReturnedLinks, "the storage is not told that a link is back";
+        SchedulesByOwnClock, "the storage leader's node runs the schedules by its own clock";
+        DefinesByOwnClock, "a stored schedule starts by the clock of the node that has got its request";
+    }
+
     /// Faults of escapes in names and groups, with their descriptions.
     OF_ESCAPES {
         MatchesUnescapedClaim, "a claim that looks escaped matches the segment of another id";

@@ -323,6 +323,14 @@ pub enum Mutant {
     RemembersDeletedSchedules,
     /// A trial restore does not disable the stored schedules.
     RunsSchedulesInTrials,
+    /// A stored schedule starts by the clock of the node that has got the request.
+    StartsSchedulesByRequestTime,
+    /// A namespace's `maxStorage` refuses no schedule.
+    SchedulesIgnoreQuota,
+    /// The leader leases tasks to a node whose link has closed.
+    LeasesOverClosedLinks,
+    /// The waiting workers of a node are not woken when its link returns.
+    SleepsAfterReconnect,
     /// The latest of three clocks wins.
     FollowsLatestClock,
     /// Two clocks that disagree are not in doubt.

@@ -7,7 +7,7 @@ use crate::base::error_code::ErrorCode;
 use crate::base::text;
 use crate::codec::http::{FieldBlock, Query};
 use crate::codec::members;
-use crate::codec::meta::{MessageMeta, NAME_BYTES_MAX, USER_BYTES_MAX, is_valid_name, is_valid_user};
+use crate::codec::meta::{MessageMeta, USER_BYTES_MAX, is_valid_name, is_valid_user, name_rule};
 
 /// No error of this module quotes its input.
 fn malformed(detail: impl Into<String>) -> Problem {
@@ -19,10 +19,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), Problem> {
     if is_valid_name(name) {
         return Ok(());
     }
-    Err(malformed(format!(
-        "The event name must have 1 to {NAME_BYTES_MAX} of the characters A-Z a-z 0-9 _ - . : and must not be \"open\" or \
-         \"error\", or start with \"wrs.\"."
-    )))
+    Err(malformed(format!("The event name must have {}.", name_rule())))
 }
 
 /// Checks a user id.

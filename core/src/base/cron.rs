@@ -1,7 +1,7 @@
 //! The times of a cron expression in a time zone. All times are in milliseconds since 1970.
 
-use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
+use croner::{Cron, JobType};
 use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 
@@ -18,6 +18,9 @@ const FIELDS: [(&str, &str, u32); 5] = [
 ];
 const DAYS_AND_MONTHS: &str = "SUNDAY MONDAY TUESDAY WEDNESDAY THURSDAY FRIDAY SATURDAY \
                                JANUARY FEBRUARY MARCH APRIL MAY JUNE JULY AUGUST SEPTEMBER OCTOBER NOVEMBER DECEMBER";
+/// The zones that look like the time of a region, but lack its daylight saving time. Each has a city, and the name and value of its offset.
+const FIXED_ABBREVIATIONS: [(&str, &str, &str, &str); 2] =
+    [("EST", "America/New_York", "Etc/GMT+5", "-05:00"), ("MST", "America/Denver", "Etc/GMT+7", "-07:00")];
 const EXTENSION: &str = "is an extension of other schedulers, which crontab does not have";
 
 #[derive(Clone, Debug)]
@@ -79,6 +82,15 @@ fn parse_with_lists(expression: &str) -> Option<Cron> {
 
 fn find_zone(name: &str) -> Option<TimeZone> {
     TimeZoneDatabase::bundled().get(name).ok().filter(|zone| !zone.is_unknown())
+}
+
+/// Explains why a [`Timetable::zone`] probably does not mean what its author expects.
+pub(crate) fn explain_abbreviation(zone: &str) -> Option<String> {
+    let (_, city, fixed, offset) = FIXED_ABBREVIATIONS.iter().find(|(abbreviation, ..)| *abbreviation == zone)?;
+    Some(format!(
+        "the timezone \"{zone}\" has no daylight saving time, so its runs are an hour late all summer. Use \"{city}\" for the \
+         local time, or \"{fixed}\" for the fixed offset {offset}"
+    ))
 }
 
 /// Whether the first or the last word gives a time zone, as some schedulers allow.
@@ -154,10 +166,31 @@ impl Timetable {
 
     /// Returns the first run after `time`.
     pub(crate) fn next(&self, time: u64) -> Option<u64> {
-        let start =
-            Timestamp::from_second(i64::try_from(time / 1_000).ok()?).ok()?.to_zoned_datetime(self.zone.clone());
-        let run = self.cron.find_next_occurrence(&start, false).ok()?;
-        u64::try_from(run.timestamp().as_millisecond()).ok().filter(|run| *run > time)
+        let start = Timestamp::from_second(i64::try_from(time / 1_000).ok()?).ok()?;
+        let run = self.cron.find_next_occurrence(&start.to_zoned_datetime(self.zone.clone()), false).ok()?.timestamp();
+        let run = self.run_after_gap(start, run).unwrap_or(run);
+        u64::try_from(run.as_millisecond()).ok().filter(|run| *run > time)
+    }
+
+    /// Returns the first change of the clocks between two times that skips a fixed time of the expression. That run follows the change, but
+    /// `croner` drops it if the gap ends on a day that the expression does not have.
+    fn run_after_gap(&self, after: Timestamp, before: Timestamp) -> Option<Timestamp> {
+        if self.cron.determine_job_type() != JobType::FixedTime {
+            return None;
+        }
+        let mut offset = self.zone.to_offset(after);
+        for change in self.zone.following(after).take_while(|change| change.timestamp() < before) {
+            let old_offset = std::mem::replace(&mut offset, change.offset());
+            let gap_end = change.timestamp().as_second() + i64::from(offset.seconds() - old_offset.seconds());
+            // With the old offset, the skipped times still exist.
+            let start = change.timestamp().to_zoned_datetime(TimeZone::fixed(old_offset));
+            if offset > old_offset
+                && self.cron.find_next_occurrence(&start, true).is_ok_and(|run| run.timestamp().as_second() < gap_end)
+            {
+                return Some(change.timestamp());
+            }
+        }
+        None
     }
 
     /// Returns the last run up to `now`. It searches with [`Timetable::next`], so that the two agree when the clocks change.
@@ -253,6 +286,33 @@ mod tests {
         assert_eq!(runs("30 2,14 * * *", zone, autumn), ["10-31 02:30 +02:00", "10-31 14:30 +01:00"]);
         assert_eq!(runs("30 * * * *", zone, spring), ["03-28 01:30 +01:00", "03-28 03:30 +02:00"]);
         assert_eq!(runs("30 * * * *", zone, autumn), ["10-31 02:30 +02:00", "10-31 02:30 +01:00"]);
+    }
+
+    #[test]
+    fn a_run_in_a_gap_that_ends_at_midnight_follows_it_on_the_next_day() {
+        let (zone, day, after_gap) = ("America/Nuuk", "2027-03-27", "03-28 00:00 -01:00");
+        assert_eq!(runs("30 23 * * sat", zone, day), [after_gap, "04-03 23:30 -01:00"]);
+        assert_eq!(runs("0,59 23 27 mar *", zone, day), [after_gap, "03-27 23:00 -01:00"]);
+        assert_eq!(runs("0 0,23 * * sat,sun", zone, day), ["03-27 00:00 -02:00", after_gap, "03-28 23:00 -01:00"]);
+        assert_eq!(runs("30 23 * * sun", zone, day), ["03-28 23:30 -01:00"]);
+        assert_eq!(runs("* 23 * * sat", zone, day), ["04-03 23:00 -01:00"]);
+        // Samoa skipped the whole of 30 December 2011.
+        assert_eq!(runs("0 9 * * fri", "Pacific/Apia", "2011-12-28"), ["12-31 00:00 +14:00", "01-06 09:00 +14:00"]);
+
+        let weekly = Timetable::parse("30 23 * * sat").unwrap().in_zone(zone).unwrap();
+        let run = weekly.next(millis(day)).unwrap();
+        assert_eq!([weekly.next(run - 1), weekly.latest(run), weekly.latest(millis("2027-04-01"))], [Some(run); 3]);
+    }
+
+    #[test]
+    fn the_zones_that_replace_an_abbreviation_have_its_times() {
+        for (abbreviation, city, fixed, offset) in FIXED_ABBREVIATIONS {
+            let written = Timetable::parse("@daily").unwrap().in_zone(&abbreviation.to_lowercase()).unwrap();
+            assert!(explain_abbreviation(written.zone()).is_some_and(|why| why.contains(city) && why.contains(fixed)));
+            let [winter, summer] = ["2027-01-01", "2027-07-01"]
+                .map(|day| [abbreviation, city, fixed].map(|zone| runs::<1>("@daily", zone, day)[0].ends_with(offset)));
+            assert_eq!((winter, summer), ([true; 3], [true, false, true]), "{abbreviation}");
+        }
     }
 
     #[test]

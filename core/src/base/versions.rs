@@ -4,6 +4,8 @@
 
 /// The conversion of a channel to a durable one with its history (`Command::Convert` and `Operation::Import`).
 pub(crate) const COPYING_SINCE: u8 = 14;
+/// A stored schedule starts by the agreed clock, and counts towards its namespace's `maxStorage` (`ScheduleChange::Define`).
+pub(crate) const SCHEDULE_QUOTAS_SINCE: u8 = 14;
 /// What a request has changed in a channel's settings (`Properties::is_customized` and `Properties::chosen`).
 pub(crate) const CUSTOMIZED_SINCE: u8 = 14;
 /// A retry on a channel without a history reserves its key on the other nodes (`KeyMessage`).

@@ -10,11 +10,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::frame::{self, OpCode};
 use super::json::put_string;
+use crate::base::name::{CHARACTERS, invalid_rest};
 
 /// The longest user id, in bytes.
 pub(crate) const USER_BYTES_MAX: usize = 255;
 /// The longest event name, in bytes.
-pub(crate) const NAME_BYTES_MAX: usize = 64;
+pub(crate) const NAME_BYTES_MAX: usize = 100;
 /// The event name of the message that reports a dead letter.
 pub(crate) const DEAD_LETTER_NAME: &str = "wrs.dead";
 
@@ -86,11 +87,18 @@ pub(crate) fn is_valid_user(user: &str) -> bool {
     (1..=USER_BYTES_MAX).contains(&user.len()) && !user.contains(char::is_control)
 }
 
-/// Returns whether a publisher may choose this event name. `EventSource` uses `open` and `error`, and the relay uses `wrs.…`.
+/// Returns whether a publisher may choose this event name. It has the characters of a group, so that it can contain any id, as the name of a
+/// schedule does. `EventSource` uses `open` and `error`, and the relay uses `wrs.…`.
 pub(crate) fn is_valid_name(name: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.' | b':');
     let is_reserved = matches!(name, "open" | "error") || name.starts_with("wrs.");
-    (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed) && !is_reserved
+    (1..=NAME_BYTES_MAX).contains(&name.len()) && invalid_rest(name).is_none() && !is_reserved
+}
+
+/// Describes [`is_valid_name`] for an error message, after the word "have".
+pub(crate) fn name_rule() -> String {
+    format!(
+        "1 to {NAME_BYTES_MAX} of the characters : {CHARACTERS}. It must not be \"open\" or \"error\", or start with \"wrs.\""
+    )
 }
 
 /// Returns whether any message of a page has metadata. For a single batch, [`frame::is_annotated`] is enough.
@@ -118,9 +126,11 @@ mod tests {
     #[test]
     fn reserved_and_malformed_names_are_invalid() {
         assert!(
-            ["chat", "a", "order:created", "A-b_c.9", "wrs", "Open", &"x".repeat(64)].into_iter().all(is_valid_name)
+            ["chat", "a", "order:created", "A-b_c.9", "wrs", "Open", "a@b|c=d+e~", "jos!C3!A9", &"x".repeat(100)]
+                .into_iter()
+                .all(is_valid_name)
         );
-        for name in ["", "open", "error", "wrs.gap", "wrs.", "a b", "a\nb", "é", &"x".repeat(65)] {
+        for name in ["", "open", "error", "wrs.gap", "wrs.", "a b", "a\nb", "é", "a!", "a!c3", &"x".repeat(101)] {
             assert!(!is_valid_name(name), "{name:?}");
         }
     }

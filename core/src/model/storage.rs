@@ -5,8 +5,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use wrs_storage::protocol::{
     Cursor, Founding, Health, LastRun, Leadership, Lease, ListPosition, Operation, QueueStats, Refusal, RunOffer,
-    ScheduleChange, SchedulePosition, ScheduleQuery, Size, Status, StoredSchedule, TakeDetails, Task, TaskInfo,
-    TaskList, Written,
+    ScheduleChange, ScheduleDefinition, SchedulePosition, ScheduleQuery, Size, Status, StoredSchedule, TakeDetails,
+    Task, TaskInfo, TaskList, Written,
 };
 
 use super::members::Members;
@@ -160,6 +160,8 @@ pub(crate) enum StorageRequest {
     /// Offers a run of the schedule that has this group. `frame` is its task.
     Offer {
         offer: RunOffer,
+        /// The time on which the nodes agree.
+        time: u64,
         /// Present if the schedule is a stored one.
         revision: Option<u64>,
         group: String,
@@ -188,6 +190,8 @@ pub(crate) enum ScheduleRequest {
     /// Asks for the last runs of the schedules that have these queues and groups.
     LastRuns(Vec<(ChannelId, String)>),
     Query(ScheduleQuery),
+    /// Creates or replaces a schedule that adds its runs to this queue.
+    Put(ChannelId, ScheduleDefinition),
     Change(ScheduleChange),
 }
 

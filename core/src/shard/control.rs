@@ -418,6 +418,7 @@ impl Control {
         let cluster = &mut self.cluster;
         match event {
             LinkEvent::Up { session: node_session, introduction, from, version } => {
+                io.broker.on_link_changed(&mut io.cx, node_session, true);
                 cluster.link_up(now, node_session, &introduction, from, version)
             }
             LinkEvent::Succeeded { session: node_session, introduction, .. } => {
@@ -426,7 +427,10 @@ impl Control {
             LinkEvent::Reintroduced { session: node_session, introduction } => {
                 cluster.link_reintroduced(now, node_session, &introduction)
             }
-            LinkEvent::Down { session: node_session } => cluster.link_down(now, node_session),
+            LinkEvent::Down { session: node_session } => {
+                io.broker.on_link_changed(&mut io.cx, node_session, false);
+                cluster.link_down(now, node_session)
+            }
             LinkEvent::Post(node_session, bytes) => cluster.on_message(now, node_session, &bytes),
             LinkEvent::Message(node_session, link_message) => {
                 io.broker.on_link_message(&mut io.cx, PeerId::Node(node_session), link_message)

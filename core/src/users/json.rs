@@ -79,10 +79,6 @@ impl<'j> Node<'j> {
         self.json
     }
 
-    pub(super) fn value(&self) -> Result<Value, String> {
-        serde_json::from_str(self.json).map_err(|error| self.error(error))
-    }
-
     /// A string, a number or a boolean.
     pub(super) fn scalar(&self) -> Option<Value> {
         serde_json::from_str(self.json)

@@ -10,11 +10,11 @@ use super::digest;
 use super::json::Node;
 use super::namespaces::Namespaces;
 use crate::base::boxed_map::BoxedMap;
-use crate::base::cron::Timetable;
+use crate::base::cron::{Timetable, explain_abbreviation};
 use crate::base::error_list::ErrorList;
-use crate::base::name::ChannelName;
+use crate::base::name::{ChannelName, has_escape};
 use crate::base::text::{self, shorten};
-use crate::codec::meta::{NAME_BYTES_MAX, is_valid_name};
+use crate::codec::meta::{is_valid_name, name_rule};
 use crate::model::pattern::Pattern;
 use crate::settings::Config;
 
@@ -28,11 +28,18 @@ pub(crate) struct Schedule {
     pub(crate) queue: ChannelName,
     /// The expression as it was written.
     pub(crate) cron: String,
-    pub(crate) timetable: Timetable,
+    pub(crate) timetable: Arc<Timetable>,
+    /// A digest of the expression and the zone. The storage keeps it, so it must not change between releases.
+    pub(crate) definition: u64,
     /// In JSON.
     pub(crate) data: Option<String>,
-    /// Why the expression may not mean what its author expects. It starts with its path.
-    pub(crate) warning: Option<String>,
+    /// Why the definition may not mean what its author expects. Each starts with its path.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Returns `None` if this version cannot evaluate the definition.
+pub(crate) fn stored_timetable(definition: &ScheduleDefinition) -> Option<Arc<Timetable>> {
+    Timetable::parse(text::value(&definition.cron)).ok()?.in_zone(&definition.timezone).map(Arc::new)
 }
 
 impl Schedule {
@@ -69,16 +76,14 @@ impl Schedule {
                 disabled.error("cannot be set; remove it to enable the schedule, or delete the schedule to stop it")
             );
         }
-        // The text is kept, because a value would round large numbers.
-        let data = data.and_then(Node::non_null).map(|data| data.json().to_owned());
-        Schedule::new(name, &node, [queue, cron, zone], data, namespaces, config).map_err(|why| why.replace('\n', ". "))
+        Schedule::new(name, &node, [queue, cron, zone, data], namespaces, config).map_err(|why| why.replace('\n', ". "))
     }
 
-    /// Returns `None` if this version cannot evaluate the definition.
-    pub(crate) fn of_stored(definition: ScheduleDefinition) -> Option<Self> {
-        let ScheduleDefinition { name, queue, cron, timezone, data, .. } = definition;
-        let timetable = Timetable::parse(text::value(&cron)).ok()?.in_zone(&timezone)?;
-        Some(Schedule { name, queue: ChannelName::parse(&queue).ok()?, cron, timetable, data, warning: None })
+    /// `timetable` is the definition's [`stored_timetable`]. Returns `None` if this version does not accept the queue's name.
+    pub(crate) fn of_stored(definition: ScheduleDefinition, timetable: Arc<Timetable>) -> Option<Self> {
+        let ScheduleDefinition { name, queue, cron, data, digest, .. } = definition;
+        let queue = ChannelName::parse(&queue).ok()?;
+        Some(Schedule { name, queue, cron, timetable, definition: digest, data, warnings: Vec::new() })
     }
 
     pub(crate) fn to_stored(&self) -> ScheduleDefinition {
@@ -88,7 +93,7 @@ impl Schedule {
             cron: self.cron.clone(),
             timezone: self.timetable.zone().to_owned(),
             data: self.data.clone(),
-            digest: self.definition(),
+            digest: self.definition,
         }
     }
 
@@ -103,36 +108,32 @@ impl Schedule {
         if !errors.is_empty() && (queue.is_none() || cron.is_none()) {
             return Err(errors.into_text());
         }
-        let data = data.and_then(Node::non_null).and_then(|data| errors.check(data.value()));
-        match errors.check(Schedule::new(
-            name,
-            node,
-            [queue, cron, zone],
-            data.map(|data| data.to_string()),
-            namespaces,
-            config,
-        )) {
-            Some(schedule) => errors.finish(schedule),
-            None => Err(errors.into_text()),
-        }
+        let Some(mut schedule) = errors.check(Schedule::new(name, node, [queue, cron, zone, data], namespaces, config))
+        else {
+            return Err(errors.into_text());
+        };
+        // An error would keep a server from starting with the file of an earlier release.
+        schedule.warnings.extend(explain_abbreviation(schedule.timetable.zone()).map(|why| node.error(why)));
+        errors.finish(schedule)
     }
 
     fn new(
         name: String,
         node: &Node,
-        fields: [Option<Node>; 3],
-        data: Option<String>,
+        fields: [Option<Node>; 4],
         namespaces: &Namespaces,
         config: &Config,
     ) -> Result<Self, String> {
         let mut errors = ErrorList::default();
         if !is_valid_name(&name) {
-            errors.add(node.error(format_args!(
-                "invalid name; use 1 to {NAME_BYTES_MAX} of the characters A-Z a-z 0-9 _ - . : as in \"nightly\". The names \
-                 open, error and wrs.* are reserved"
-            )));
+            errors.add(node.error(format_args!("invalid name; it must have {}", name_rule())));
+        } else if has_escape(&name) && !config.escapes {
+            // The name is a part of its tasks' group.
+            errors.add(node.error("invalid name; an escape such as !3A needs the setting escapes = true"));
         }
-        let [queue, cron, zone] = fields.map(|field| field.and_then(Node::non_null));
+        let [queue, cron, zone, data] = fields.map(|field| field.and_then(Node::non_null));
+        // The text is kept, because parsing it would round its numbers.
+        let data = data.map(|data| data.json().to_owned());
         let queue = queue.ok_or_else(|| node.error("queue is missing, such as \"jobs:reports\""));
         let queue = errors.check(queue.and_then(|queue| parse_queue(&queue, namespaces)));
         let cron = errors.check(cron.ok_or_else(|| node.error("cron is missing, such as \"0 3 * * *\"")));
@@ -148,7 +149,9 @@ impl Schedule {
                 shorten(&expression)
             ))
         });
-        let schedule = Schedule { name, queue, cron: expression, timetable, data, warning };
+        let definition = digest::digest(json!([timetable.expression(), timetable.zone()]));
+        let (timetable, warnings) = (Arc::new(timetable), Vec::from_iter(warning));
+        let schedule = Schedule { name, queue, cron: expression, timetable, definition, data, warnings };
         let own_max =
             namespaces.get(schedule.queue.namespace()).and_then(|namespace| namespace.limits.message_size.limit());
         let bytes_max = own_max.unwrap_or(u64::MAX).min(config.message_bytes_max as u64);
@@ -156,11 +159,6 @@ impl Schedule {
             return Err(node.error(format_args!("with this data, a task exceeds the limit of {bytes_max} bytes")));
         }
         Ok(schedule)
-    }
-
-    /// A digest of the expression and the zone. The storage keeps it, so it must not change between releases.
-    pub(crate) fn definition(&self) -> u64 {
-        digest::digest(json!([self.timetable.expression(), self.timetable.zone()]))
     }
 
     pub(crate) fn group(&self) -> String {
@@ -259,7 +257,7 @@ impl Schedules {
     }
 
     pub(super) fn warnings(&self) -> impl Iterator<Item = &str> {
-        self.iter().filter_map(|schedule| schedule.warning.as_deref())
+        self.iter().flat_map(|schedule| &schedule.warnings).map(String::as_str)
     }
 
     /// Whether the runs of a schedule have this name in this queue.
@@ -275,8 +273,10 @@ impl Schedules {
     /// The digest by which nodes compare their schedules. It is 0 without any.
     pub(crate) fn digest(&self) -> u64 {
         let fields = |schedule: &Arc<Schedule>| {
-            let data = schedule.data.as_deref().and_then(|data| serde_json::from_str::<Value>(data).ok());
-            json!([schedule.name, schedule.queue.as_str(), schedule.definition(), data])
+            // Each parse may round a float. A node of 0.11 parses the data twice, and must get the same digest.
+            let parse = |json: &str| serde_json::from_str::<Value>(json).ok();
+            let data = schedule.data.as_deref().and_then(parse).and_then(|data| parse(&data.to_string()));
+            json!([schedule.name, schedule.queue.as_str(), schedule.definition, data])
         };
         if self.is_empty() { 0 } else { digest::digest(self.iter().map(fields).collect()) }
     }

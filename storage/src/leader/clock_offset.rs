@@ -10,6 +10,8 @@
 //! | Two that agree | The earlier one. New delays start at the later one. |
 //! | Two that disagree | The previous clock, limited to the range between them. It is *in doubt*. |
 //! | Fewer | The previous clock, which is in doubt |
+//!
+//! The leader also *announces* that clock to its own node, which runs the schedules by it.
 
 use std::collections::BTreeMap;
 
@@ -24,6 +26,9 @@ const PERIOD_MS: u64 = 5_000;
 const AGREEMENT_MS: u64 = 1_000;
 /// How long a new leader holds back its entries until enough nodes have reported. They do so as soon as they know of it.
 const VOTE_MS: u64 = 250;
+/// How long a new leader announces nothing until enough nodes have reported. The stored clock lags by the outage before its election, so a
+/// new schedule would start with a past run. No other work waits for this.
+const FIRST_ANNOUNCEMENT_MS: u64 = 2_000;
 
 /// One node's clock minus the leader's monotonic clock. A report is late by its delay, so the greatest recent one is the most accurate.
 #[derive(Clone, Copy)]
@@ -75,6 +80,12 @@ pub(super) struct ClockOffset {
     proposed: Option<Setting>,
     /// Present until enough nodes have reported, or until this time.
     vote_ends: Option<u64>,
+    /// Nothing is announced before this time, or until enough nodes have reported.
+    announces_from: u64,
+    /// The wall clock at the last poll, in milliseconds since 1970.
+    agreed: Option<u64>,
+    /// The second since 1970 that was announced last.
+    announced: u64,
 }
 
 impl ClockOffset {
@@ -89,6 +100,9 @@ impl ClockOffset {
             latest_offset: None,
             proposed: None,
             vote_ends: Some(now + VOTE_MS),
+            announces_from: now + FIRST_ANNOUNCEMENT_MS,
+            agreed: None,
+            announced: 0,
         }
     }
 
@@ -141,7 +155,14 @@ impl ClockOffset {
             _ => (offsets.get((offsets.len() - 1) / 2).copied(), Some(0)),
         };
         self.reading = offset.map(|offset| ClockReading { offset, error_ms });
-        self.vote_ends.take_if(|_| is_enough);
+        if is_enough {
+            (self.vote_ends, self.announces_from) = (None, 0);
+        }
+    }
+
+    /// Returns the wall clock at the last poll, once for each of its seconds.
+    pub(super) fn take_announcement(&mut self) -> Option<u64> {
+        self.agreed.filter(|millis| std::mem::replace(&mut self.announced, millis / 1_000) != millis / 1_000)
     }
 
     /// Puts a new offset before the queued commands. It causes a log entry by itself only if `is_urgent`. `time` is the log time.
@@ -151,6 +172,9 @@ impl ClockOffset {
             self.vote(now, time);
         }
         self.vote_ends.take_if(|end| *end <= now);
+        // A store that has never had a clock has nothing to compare a lone report with.
+        let offset = self.reading.map(|reading| reading.offset).or(self.latest_offset);
+        self.agreed = offset.filter(|_| now >= self.announces_from).map(|offset| offset.saturating_add(time));
         let wanted = if has_format_7 {
             self.vote_ends.is_none().then_some(Setting::Clock(self.reading))
         } else {
@@ -199,6 +223,21 @@ mod tests {
         let clock = NodeClock::with_report(Some(clock), 8_000, PERIOD_MS);
         assert_eq!(clock.difference(), 9_000);
         assert_eq!(NodeClock::with_report(Some(clock), 8_000, 2 * PERIOD_MS).difference(), 8_000);
+    }
+
+    #[test]
+    fn a_new_leader_announces_the_stored_clock_only_if_the_nodes_stay_silent() {
+        for (now, reports, expected) in [
+            (VOTE_MS, &[(1, 9_000_000)][..], None),
+            (FIRST_ANNOUNCEMENT_MS, &[(1, 9_000_000)], Some(50_100)),
+            (0, &[(1, 9_000_000), (2, 60_000), (3, 60_000)], Some(60_000)),
+        ] {
+            let mut clock = ClockOffset::new(0, Some(ClockReading { offset: 50_000, error_ms: Some(0) }));
+            clock.set_node_count(3);
+            clock.set_sessions(&[1, 2, 3]);
+            after_reports(&mut clock, now, reports, true);
+            assert_eq!([clock.take_announcement(), clock.take_announcement()], [expected, None]);
+        }
     }
 
     #[test]

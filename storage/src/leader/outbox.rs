@@ -23,6 +23,8 @@ struct Window {
     sent: u64,
     /// The bytes reserved for the tasks of leases that are proposed but not yet applied.
     reserved: u64,
+    /// Whether the link to the shard's node is closed.
+    is_unreachable: bool,
 }
 
 impl Outbox {
@@ -53,9 +55,21 @@ impl Outbox {
         });
     }
 
+    /// Notes whether the link to a node is up, and returns that node's shards.
+    pub(super) fn set_reachable(&mut self, session: u64, is_reachable: bool) -> Vec<ShardAddr> {
+        let mut shards = Vec::new();
+        for (shard, window) in self.windows.iter_mut().filter(|(shard, _)| shard.session == session) {
+            window.is_unreachable = !is_reachable;
+            shards.push(*shard);
+        }
+        shards
+    }
+
     /// Returns whether a shard may get another page or list of tasks.
     pub(super) fn has_room(&self, shard: ShardAddr) -> bool {
-        self.windows.get(&shard).is_some_and(|window| window.sent + window.reserved < REQUEST_WINDOW)
+        self.windows
+            .get(&shard)
+            .is_some_and(|window| !window.is_unreachable && window.sent + window.reserved < REQUEST_WINDOW)
     }
 
     pub(super) fn is_behind(&self, shard: ShardAddr) -> bool {

@@ -90,6 +90,14 @@ impl Leader {
         }
     }
 
+    /// Skips the waiting requests of a node while its link is closed. The node may have crashed, and a task that it got would wait for its
+    /// lease to expire. The leases that it has stay valid, because its workers can finish them through another node.
+    pub(crate) fn on_link(&mut self, session: u64, is_up: bool) {
+        for shard in self.outbox.set_reachable(session, is_up) {
+            self.takes.unblock(shard);
+        }
+    }
+
     pub(crate) fn on_request(&mut self, from: ShardAddr, request: Request) {
         self.is_overloaded |= self.proposals.is_over_limit()
             || self.admission.is_over_limit()
@@ -379,6 +387,11 @@ impl Leader {
     /// Notes that Raft has dropped a round. Its reads wait for the next one.
     pub(crate) fn on_read_failed(&mut self, round: u64) {
         self.reads.end_round(round, false);
+    }
+
+    /// Returns the wall clock as of the last poll, if it is time to tell this node's shard 0.
+    pub(crate) fn take_agreed_time(&mut self) -> Option<u64> {
+        self.clock_offset.take_announcement()
     }
 
     pub(crate) fn take_responses(&mut self) -> Vec<(ShardAddr, Response)> {

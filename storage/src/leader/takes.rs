@@ -1,5 +1,5 @@
 //! Matches the workers of a work queue with its ready tasks, on the storage leader. A *take* is a request to lease tasks. A shard has
-//! *room* while its flow control window allows another response.
+//! *room* while the link to its node is up and its flow control window allows another response.
 //!
 //! A take waits here until its queue has ready tasks, or is about to get some, and its shard has room for them. Only then is a lease
 //! proposed. If the lease gets no task after all, the take waits again in its old position. No lease is proposed for a queue that is paused

@@ -411,6 +411,32 @@ fn the_shards_of_an_ended_session_get_nothing() {
 }
 
 #[test]
+fn a_node_gets_no_task_while_its_link_is_closed_and_keeps_its_leases_and_its_turn() {
+    let mut node = Node::new();
+    for (shard, ticket) in [(A, 1), (A, 2), (B, 1)] {
+        node.take(shard, ticket, 1, true);
+    }
+    node.append(messages(QUEUE, 1, 1));
+    assert_eq!(node.responses(), ["A1 [1]"]);
+    node.take(A, 3, 1, false);
+    node.leader.on_link(A.session, false);
+    node.append(messages(QUEUE, 2, 1));
+    assert_eq!(node.responses(), ["B1 [2]"]);
+    assert_eq!(node.machine.totals().tasks, QueueCounts { ready: 1, leased: 2, ..QueueCounts::default() });
+    node.leader.on_link(A.session, true);
+    let responses = node.responses();
+    assert!(responses.contains(&"A2 [3]".to_owned()), "{responses:?}");
+}
+
+#[test]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
+fn the_mutants_of_closed_links_fail() {
+    for mutant in [Mutant::LeasesOverClosedLinks, Mutant::SleepsAfterReconnect] {
+        assert!(fails_with(mutant, a_node_gets_no_task_while_its_link_is_closed_and_keeps_its_leases_and_its_turn));
+    }
+}
+
+#[test]
 fn a_queue_that_exceeds_its_limit_ends_the_leadership() {
     let mut writes = Node::new();
     let mut reads = Node::new();

@@ -1,4 +1,5 @@
-//! Storage quotas: keeps the total *charge* (the accounted bytes) of each group of channels that share a quota. Group 0 means no quota.
+//! Storage quotas: keeps the total *charge* (the accounted bytes) of each group of channels and stored schedules that share a quota.
+//! Group 0 means no quota.
 
 use super::header::Header;
 use super::keys::{Key, Space};
@@ -13,7 +14,7 @@ pub(super) fn charge(map: &dyn Map, group: u64) -> Result<u64> {
     Ok(rows::get(map, &key(group))?.unwrap_or(0))
 }
 
-fn change(map: &mut dyn Map, group: u64, added: u64, removed: u64) -> Result<()> {
+pub(super) fn change(map: &mut dyn Map, group: u64, added: u64, removed: u64) -> Result<()> {
     if group == 0 || added == removed {
         return Ok(());
     }

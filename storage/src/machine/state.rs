@@ -14,7 +14,7 @@ use super::keys::Space;
 use super::map::{Map, Result, StoreError};
 use super::page::{Reader, page_bytes};
 use super::publishers::{PUBLISHER_BYTES_MAX, Publishers};
-use super::queue::{ScheduleImport, stored_schedules};
+use super::queue::ScheduleImport;
 use super::removals::MergedRemovals;
 use super::serials::Serials;
 use super::sessions::{Admission, Outcome, Sessions};
@@ -250,9 +250,7 @@ impl Machine {
                     }
                     Some(options) if let Some(postponed) = self.postpone_offer(map, options)? => Ok(postponed),
                     _ => match operation {
-                        Operation::Schedule(change) => {
-                            stored_schedules::change(map, *change, &mut self.totals.bytes, bytes_max)?
-                        }
+                        Operation::Schedule(change) => self.change_schedule(map, *change, bytes_max)?,
                         _ => self.run(map, (writer, channel), operation, effects)?,
                     },
                 };

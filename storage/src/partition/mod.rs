@@ -189,6 +189,11 @@ impl Partition {
                     }
                 }
             }
+            Input::Link { session, is_up } => {
+                if let Some(replica) = self.lifecycle.replica() {
+                    replica.on_link(session, is_up);
+                }
+            }
             Input::Peer { session, message } => {
                 self.run(now, output, &mut |lifecycle, _, cx| lifecycle.on_peer(cx, session, &message));
             }

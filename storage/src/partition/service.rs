@@ -67,6 +67,10 @@ impl Service {
         self.leader.on_request(from, request);
     }
 
+    pub(super) fn on_link(&mut self, session: u64, is_up: bool) {
+        self.leader.on_link(session, is_up);
+    }
+
     /// `index` is `None` if the read has failed.
     pub(super) fn on_read(&mut self, token: ReadToken, index: Option<u64>) {
         match self.read.take_if(|read| read.token == token) {
@@ -92,6 +96,9 @@ impl Service {
             self.leader.on_read_index(read.round);
         }
         self.leader.poll(cx.now, machine, rows)?;
+        if let Some(millis) = self.leader.take_agreed_time() {
+            (cx.output)(Output::Clock { leadership: self.leadership, millis });
+        }
         let mut all = self.leader.take_responses();
         all.sort_by_key(|(to, _)| *to);
         let mut all = all.into_iter().peekable();

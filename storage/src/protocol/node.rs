@@ -24,6 +24,8 @@ pub enum Input {
     Backup { ticket: u64, command: BackupCommand },
     /// Equivalent to a [`Request::Write`] for each of `writes`, in order.
     Writes { from: ShardAddr, leadership: Leadership, writes: Vec<Write> },
+    /// This node's link to the node with this session has closed, or is back. None of that node's requests arrives in between.
+    Link { session: u64, is_up: bool },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -88,6 +90,9 @@ pub enum Output {
     Undecodable(String),
     /// The result of an [`Input::Backup`].
     Backup { ticket: u64, event: BackupEvent },
+    /// The time on which the nodes agree, in milliseconds since 1970. Only the leader sends it, about once a second and after each step of
+    /// the clock.
+    Clock { leadership: Leadership, millis: u64 },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]

@@ -1,5 +1,5 @@
 //! Drives a schedule (a recurring task): decides when a node *offers* a due run to the queue, which adds each run at most once. A
-//! *definition* is a digest of the schedule's expression and time zone. All times are in milliseconds since 1970, on that node's clock.
+//! *definition* is a digest of the schedule's expression and time zone. All times are in milliseconds since 1970, on the clock that the nodes agree on.
 
 use super::{Offer, Offered, Overdue, RunOffer, Settlement};
 

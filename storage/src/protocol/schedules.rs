@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{LastRun, Offer};
+use super::{LastRun, Offer, Quota};
 
 /// The most stored schedules.
 pub const SCHEDULES_MAX: u64 = 100_000;
@@ -38,12 +38,20 @@ impl ScheduleDefinition {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ScheduleChange {
-    /// Creates or replaces a schedule at this time. The result is `Written::Count` with the number of created schedules.
+    /// Like `Define` without a quota, and with the time on the requesting node. It is used while a node lacks protocol version 14.
     Put(ScheduleDefinition, u64),
     /// Erases a schedule and its last run. The result is `Written::Count` with the number of deleted schedules.
     Delete(String),
     /// Makes the schedule with this name wait before its next offer, if it still has this revision.
     Defer(String, u64, Deferral),
+    /// Creates or replaces a schedule. The result is `Written::Count` with the number of created schedules.
+    Define {
+        definition: ScheduleDefinition,
+        /// The time on the requesting node. It counts only if the partition has no wall clock yet.
+        time: u64,
+        /// That of its queue's namespace.
+        quota: Quota,
+    },
 }
 
 /// What a node has to remember about a run that it could not add.

@@ -74,7 +74,7 @@ impl Model {
         {
             // Permitted by docs/schedules.md#late-and-missed-runs: only the latest run is added, and the others are reported as missed.
             let is_covered = is_added && result.after < next && next <= due;
-            // Permitted by docs/schedules.md#define-a-schedule: an overdue run is missed if the new expression lacks its time.
+            // Permitted by docs/spec/schedules.md#edits: an overdue run is missed if the new expression lacks its time.
             let is_reported = self.overdue.contains(&next) && !next.is_multiple_of(definition);
             assert!(is_covered || is_reported, "the run at {next} is lost without a trace: {offer:?} has {result:?}");
         }

@@ -170,7 +170,8 @@ impl Run {
             }
             (Operation::PauseFor { duration_ms, .. }, Ok(_), _) => self.pause.add(Wait::For(duration_ms), made_at),
             (Operation::Schedule(change), Ok(Written::Count(count)), _) => match *change {
-                ScheduleChange::Put(ScheduleDefinition { name, .. }, now) => {
+                ScheduleChange::Put(ScheduleDefinition { name, .. }, now)
+                | ScheduleChange::Define { definition: ScheduleDefinition { name, .. }, time: now, .. } => {
                     assert_eq!(count == 0, self.schedules.contains_key(&name));
                     self.schedules.entry(name).or_insert((now, BTreeSet::new()));
                 }

@@ -527,6 +527,8 @@ impl World {
             Output::Backup { event, .. } => self.backup_event = Some(event),
             Output::Log { message, .. } => self.note(&format!("node {id}: {message}")),
             Output::Disk(status) => self.node(id).process.as_mut().unwrap().disk_status = status,
+            // The clocks of schedules are tested with real shards, in `punctuality_simulation`.
+            Output::Clock { .. } => {}
             Output::Ready { .. } => self.node(id).process.as_mut().unwrap().is_ready = true,
             Output::Undecodable(reason) => panic!("node {id}: {reason}"),
             Output::Fatal(message) => {

@@ -64,6 +64,7 @@ fn mutants() -> Vec<Mutant> {
         (mutation::OF_CONVERSIONS, |seed| wrs_tests::sim::cluster::conversions::run(seed).err()),
         (mutation::OF_WEBHOOK_EXPIRY, |seed| wrs_tests::sim::cluster::webhook_expiry::run(seed).err()),
         (mutation::OF_RETRIES, |seed| wrs_tests::sim::cluster::retries::run(seed).err()),
+        (mutation::OF_PUNCTUALITY, |seed| wrs_tests::sim::cluster::punctuality::run(seed).err()),
         (mutation::OF_WAITING, |seed| wrs_tests::sim::waiting::run(seed).err()),
         (mutation::OF_MULTICASTS, |seed| wrs_tests::sim::cluster::multicasts::run(seed).err()),
         (mutation::OF_SWARM, |seed| wrs_tests::sim::swarm::run(seed).err()),

@@ -17,6 +17,7 @@ mod limits_simulation;
 mod multicast_simulation;
 mod node_simulation;
 mod presence_simulation;
+mod punctuality_simulation;
 mod raft_exhaustive;
 mod raft_simulation;
 mod recheck_simulation;

@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use crate::base::id::ChannelId;
+use crate::base::id::{ChannelId, NodeSession};
+use crate::base::time::Time;
 use crate::broker::Broker;
 use crate::broker::bus::calls::Caller;
 use crate::broker::bus::interface::{ShardAddr, Tag};
@@ -33,6 +34,16 @@ impl Broker {
     /// Like [`Broker::storage_request`], for schedules.
     pub(crate) fn schedule_request(&mut self, cx: &mut Cx, tag: Tag, request: ScheduleRequest) {
         self.store.partition_mut().schedule_request(&mut self.shared.bus(cx), tag, request);
+    }
+
+    /// On shard 0 of the partition's leader: the time on which the nodes agree, in milliseconds since 1970.
+    pub(crate) fn agreed_millis(&self, now: Time) -> Option<u64> {
+        self.store.partition().agreed_millis(now)
+    }
+
+    /// On shard 0: the link to another node has closed, or is up.
+    pub(crate) fn on_link_changed(&mut self, cx: &mut Cx, node: NodeSession, is_up: bool) {
+        self.store.partition().on_link_changed(&mut self.shared.bus(cx), node, is_up);
     }
 
     /// Whether this shard owns a channel in the current epoch.

@@ -12,6 +12,7 @@ mod reports;
 mod requests;
 mod schedule_progress;
 mod schedule_requests;
+mod schedule_times;
 mod scheduler;
 mod worker;
 mod workers;

@@ -3,7 +3,6 @@
 //! An *offer* asks the storage to add the schedule's latest due run. The storage decides whether the run is new, so any node may repeat an
 //! offer, and no state here has to survive a change of the leader.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use wrs_storage::protocol::{
     Deferral, Offer, Offered, Offerer, Overdue, RunOffer, ScheduleChange, StoredSchedule, Written,
 };
 
+use super::schedule_times::{RunTimes, RunTimesCache};
 use super::tag;
 use crate::api::problem::Problem;
 use crate::base::boxed_map::BoxedMap;
@@ -42,6 +42,13 @@ const MISSED_RUNS_MAX: usize = 100;
 /// The name of the schedule of each pending request.
 pub(super) type Requests = BoxedMap<Key, String>;
 
+/// The time by which schedules run, in milliseconds since 1970. The nodes vote on it, so that one wrong clock neither skips nor repeats a
+/// run. Only the storage leader's node has it. Before the storage exists there is no vote, and a schedule only creates its queue.
+pub(super) fn clock(io: &Io) -> Option<u64> {
+    let millis = if io.broker.has_storage() { io.broker.agreed_millis(io.cx.now)? } else { io.broker.millis() };
+    (millis > 0).then_some(millis)
+}
+
 /// The state of one schedule. Times without a type are in milliseconds since 1970.
 #[derive(Debug)]
 pub(super) struct Progress {
@@ -51,8 +58,7 @@ pub(super) struct Progress {
     /// Whether nothing is left to do for now, apart from a pending request. Only a stored schedule is then dropped.
     is_settled: bool,
     offerer: Offerer,
-    /// From the latest past run to the next one.
-    period: Range<u64>,
+    times: RunTimes,
     /// The pending offer, the creation of its queue, or its deferral.
     request: Option<(Key, Offer)>,
     retry_at: Time,
@@ -66,11 +72,11 @@ impl Progress {
     /// The definition starts with its first run after `since`, unless the storage knows it already.
     pub(super) fn new(schedule: Arc<Schedule>, since: u64) -> Self {
         Progress {
-            offerer: Offerer::new(schedule.definition(), since),
+            offerer: Offerer::new(schedule.definition, since),
+            times: RunTimes::new(schedule.timetable.clone()),
             schedule,
             revision: None,
             is_settled: false,
-            period: 0..0,
             request: None,
             retry_at: Time::ZERO,
             refused: None,
@@ -81,12 +87,17 @@ impl Progress {
     /// Returns `None` if this version cannot evaluate the schedule.
     pub(super) fn of_stored(
         StoredSchedule { definition, revision, since, deferral, .. }: StoredSchedule,
+        cache: &mut RunTimesCache,
+        now: u64,
     ) -> Option<Self> {
+        let times = cache.get(&definition, now)?;
+        let schedule = Schedule::of_stored(definition, times.timetable().clone())?;
         Some(Progress {
+            times,
             revision: Some(revision),
             refused: deferral.map(|deferral| deferral.refused),
             reported: deferral.map_or(0, |deferral| deferral.reported),
-            ..Progress::new(Arc::new(Schedule::of_stored(definition)?), since)
+            ..Progress::new(Arc::new(schedule), since)
         })
     }
 
@@ -94,7 +105,7 @@ impl Progress {
     pub(super) fn continue_with(&mut self, schedule: &Arc<Schedule>) -> bool {
         let is_same = self.revision.is_none()
             && self.schedule.queue == schedule.queue
-            && self.schedule.definition() == schedule.definition();
+            && self.schedule.definition == schedule.definition;
         if is_same {
             self.schedule = schedule.clone();
         }
@@ -103,7 +114,7 @@ impl Progress {
 
     /// Returns the time of the next run, if nothing is to be done before it.
     pub(super) fn idle_until(&self) -> Option<u64> {
-        (self.is_settled && self.request.is_none()).then_some(self.period.end)
+        (self.is_settled && self.request.is_none()).then_some(self.times.period().end)
     }
 
     /// Whether the storage will say when this schedule needs its next offer.
@@ -126,18 +137,13 @@ impl Progress {
 
     /// Makes an offer if one is needed.
     pub(super) fn advance(&mut self, io: &mut Io, requests: &mut Requests) {
-        if io.cx.now < self.retry_at {
-            return;
-        }
+        let Some(now) = clock(io).filter(|_| io.cx.now >= self.retry_at) else { return };
         self.abandon(io, requests);
         if self.is_finished() {
             return;
         }
-        let (now, timetable) = (io.broker.millis(), &self.schedule.timetable);
-        if !self.period.contains(&now) {
-            self.period = timetable.latest(now).unwrap_or(0)..timetable.next(now).unwrap_or(u64::MAX);
-        }
-        let full_offer = self.offerer.next(self.period.start, now, |time| timetable.next(time));
+        self.times.move_to(now);
+        let full_offer = self.offerer.next(self.times.period().start, now, |time| self.times.next(time));
         self.is_settled = full_offer.is_none();
         let Some(full_offer) = full_offer else { return };
         let offer = full_offer.run;
@@ -149,7 +155,7 @@ impl Progress {
             self.reported = refused.due;
             self.report_missed(io, 1, "the run was refused until the next one was due");
         }
-        match self.send(io, full_offer) {
+        match self.send(io, full_offer, now) {
             Ok(key) => self.await_result(io, requests, key, offer),
             Err(problem) => self.on_refused(io, requests, offer, &problem),
         }
@@ -165,7 +171,7 @@ impl Progress {
         io.broker.catalogue().find(self.schedule.queue.as_str()).filter(|id| !io.broker.is_fenced(*id))
     }
 
-    fn send(&self, io: &mut Io, offer: RunOffer) -> Result<Key, Problem> {
+    fn send(&self, io: &mut Io, offer: RunOffer, time: u64) -> Result<Key, Problem> {
         let (key, schedule) = (io.broker.next_key(&mut io.cx), &self.schedule);
         let Some(queue) = self.queue(io) else {
             io.broker.open(&mut io.cx, tag(key), &schedule.queue, Opener::NODE);
@@ -180,8 +186,13 @@ impl Progress {
         let (mut frame, meta) = (BytesMut::new(), MetaRef { user: None, name: Some(&schedule.name) });
         meta.encode(&mut frame, OpCode::Text, schedule.payload(offer.run.due).as_bytes());
         io.broker.record_use(&mut io.cx, queue);
-        let request =
-            StorageRequest::Offer { offer, revision: self.revision, group: schedule.group(), frame: frame.freeze() };
+        let request = StorageRequest::Offer {
+            offer,
+            time,
+            revision: self.revision,
+            group: schedule.group(),
+            frame: frame.freeze(),
+        };
         io.broker.storage_request(&mut io.cx, tag(key), queue, request);
         Ok(key)
     }
@@ -223,11 +234,11 @@ impl Progress {
             let reason = if is_behind { "An earlier run still waits for a retry." } else { &problem.detail };
             io.cx.report(Event::ScheduleRefused { schedule, channel, reason: reason.to_owned() });
         }
-        let Some(revision) = self.revision else { return };
-        let now = io.broker.millis();
+        let (Some(revision), Some(now)) = (self.revision, clock(io)) else { return };
         let wait_ms =
             now.saturating_sub(offer.due.max(offer.since)).clamp(RETRY_INTERVAL.as_millis() as u64, DEFERRAL_MAX_MS);
-        let deferral = Deferral { until: self.period.end.min(now + wait_ms), refused: offer, reported: self.reported };
+        let deferral =
+            Deferral { until: self.times.period().end.min(now + wait_ms), refused: offer, reported: self.reported };
         let (key, change) =
             (io.broker.next_key(&mut io.cx), ScheduleChange::Defer(self.schedule.name.clone(), revision, deferral));
         io.broker.schedule_request(&mut io.cx, tag(key), ScheduleRequest::Change(change));
@@ -237,7 +248,7 @@ impl Progress {
 
     /// The next check makes the offer that settles the run.
     fn on_overdue(&mut self, io: &mut Io, overdue: Overdue) {
-        if self.offerer.on_overdue(overdue, |time| self.schedule.timetable.next(time)) {
+        if self.offerer.on_overdue(overdue, |time| self.times.next(time)) {
             self.report_missed(io, 1, "the run was overdue when the schedule was edited, and no longer matches it");
         }
     }
@@ -245,19 +256,18 @@ impl Progress {
     fn on_offered(&mut self, io: &mut Io, offer: Offer, result: Offered) {
         self.offerer.on_offered(offer, result);
         self.refused = None;
-        let timetable = &self.schedule.timetable;
         if let Some(stored) = offer.resets {
             self.reported = 0;
             io.cx.report(Event::ScheduleClockReset {
                 schedule: self.schedule.name.clone(),
-                stored: timetable.display(stored),
+                stored: self.schedule.timetable.display(stored),
             });
         }
         if offer.due <= result.after {
             return;
         }
         io.count(Counter::ScheduleRuns);
-        let runs = std::iter::successors(timetable.next(result.after.max(self.reported)), |run| timetable.next(*run));
+        let runs = std::iter::successors(self.times.next(result.after.max(self.reported)), |run| self.times.next(*run));
         let skipped = runs.take_while(|run| *run < offer.due).take(MISSED_RUNS_MAX).count();
         if skipped > 0 {
             self.report_missed(io, skipped as u64, "only the latest run is added after an outage");

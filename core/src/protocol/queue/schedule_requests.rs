@@ -8,7 +8,9 @@ use bytes::BytesMut;
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use serde_json::value::RawValue;
-use wrs_storage::protocol::{LastRun, RunState, ScheduleChange, ScheduleQuery, StoredSchedule, Written};
+use wrs_storage::protocol::{
+    LastRun, Refusal, RunState, ScheduleChange, ScheduleDefinition, ScheduleQuery, StoredSchedule, Written,
+};
 
 use super::{CONFIRM_TIMEOUT, encode, not_confirmed, tag};
 use crate::api::options::{opt, tables};
@@ -16,19 +18,21 @@ use crate::api::problem::{Problem, malformed};
 use crate::api::route::ScheduleCall;
 use crate::api::{Response, queue};
 use crate::base::boxed_map::BoxedMap;
+use crate::base::cron::{Timetable, explain_abbreviation};
 use crate::base::error_code::ErrorCode;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::text;
 use crate::broker::bus::interface::Key;
 use crate::codec::members::BodyFault;
 use crate::model::refusal::PublishError;
-use crate::model::storage::{ScheduleRequest, StorageResponse};
+use crate::model::storage::{ScheduleRequest, StorageError, StorageResponse};
 use crate::protocol::adapter::NodeEvent;
 use crate::protocol::first_use;
 use crate::protocol::io::Io;
 use crate::protocol::parked::ParkedRequests;
 use crate::protocol::request::{HttpRequest, is_queue};
-use crate::users::schedules::Schedule;
+use crate::telemetry::metrics::Limit;
+use crate::users::schedules::{Schedule, stored_timetable};
 
 /// One page has room for all configured schedules.
 const LIMIT_DEFAULT: u32 = 1_000;
@@ -65,20 +69,20 @@ impl Row {
             deferral: None,
             last,
         };
-        Row { source: "file", ..Row::new(stored, Some(schedule), now) }
+        Row { source: "file", ..Row::new(stored, Some(&schedule.timetable), now) }
     }
 
     fn of_stored(stored: StoredSchedule, now: u64) -> Self {
-        let schedule = Schedule::of_stored(stored.definition.clone());
-        Row::new(stored, schedule.as_ref(), now)
+        let timetable = stored_timetable(&stored.definition);
+        Row::new(stored, timetable.as_deref(), now)
     }
 
     fn new(
         StoredSchedule { definition, is_disabled, last, .. }: StoredSchedule,
-        schedule: Option<&Schedule>,
+        timetable: Option<&Timetable>,
         now: u64,
     ) -> Self {
-        let timetable = schedule.filter(|_| !is_disabled).map(|schedule| &schedule.timetable);
+        let timetable = timetable.filter(|_| !is_disabled);
         Row {
             name: definition.name,
             queue: definition.queue,
@@ -168,7 +172,12 @@ impl Reading {
         self.rows.extend(schedules.map(|(schedule, last)| Row::of_configured(&schedule, last, io.broker.millis())));
     }
 
-    fn response(self) -> Result<Response, Problem> {
+    fn response(self, io: &mut Io, conn: ConnId) -> Result<Response, Problem> {
+        if let (Shape::One(..), [row]) = (self.shape, &self.rows[..])
+            && let Some(why) = explain_abbreviation(&row.timezone)
+        {
+            io.transport.response_options().add_warning(conn, format!("In this schedule, {why}."));
+        }
         let (status, message, data) = match self.shape {
             Shape::List => (StatusCode::OK, "Success: the schedules.", serde_json::to_string(&self.rows)),
             Shape::One(status, message) => {
@@ -187,6 +196,8 @@ impl Reading {
 #[derive(Debug)]
 enum Purpose {
     Read(Reading),
+    /// Reads the schedule that a `PUT` with a misleading time zone would replace. It must have that zone already.
+    CheckZone(ChannelId, ScheduleDefinition),
     /// With the schedule's name.
     Put(String),
     Delete,
@@ -194,6 +205,10 @@ enum Purpose {
 
 fn no_schedule() -> Problem {
     Problem::not_found("No schedule has this name.").coded(ErrorCode::NoSchedule)
+}
+
+fn invalid(why: &str) -> Problem {
+    malformed(format!("The schedule is invalid: {why}."))
 }
 
 fn decode_name(name: &str) -> String {
@@ -214,7 +229,17 @@ fn read_schedule(io: &Io, request: &HttpRequest, name: &str) -> Result<Schedule,
     let name = changeable_name(io, name)?;
     let body = text::decode(request.body).map_err(|why| malformed(BodyFault::NotText(why).to_string()))?;
     let schedule = Schedule::of_request(name, text::trim(&body), io.broker.namespaces(), io.cx.config);
-    schedule.map_err(|why| malformed(format!("The schedule is invalid: {why}.")))
+    schedule.map_err(|why| invalid(&why))
+}
+
+/// Refuses a misleading time zone, unless the stored schedule has it too. A program that repeats its definitions thus keeps working.
+fn check_zone(zone: &str, stored: Option<&StoredSchedule>) -> Result<(), Problem> {
+    let is_new = stored.is_none_or(|stored| stored.definition.timezone != zone);
+    explain_abbreviation(zone).filter(|_| is_new).map_or(Ok(()), |why| Err(invalid(&why)))
+}
+
+fn put(queue: ChannelId, definition: ScheduleDefinition) -> (Purpose, ScheduleRequest) {
+    (Purpose::Put(definition.name.clone()), ScheduleRequest::Put(queue, definition))
 }
 
 /// The requests that wait for the storage.
@@ -247,26 +272,38 @@ impl ScheduleRequests {
                     }
                     _ => Reading::page(io, request)?,
                 };
-                let Some(first) = reading.next_request(io) else { return reading.response().map(Some) };
+                let Some(first) = reading.next_request(io) else {
+                    return reading.response(io, request.conn()).map(Some);
+                };
                 (Purpose::Read(reading), first)
             }
             ScheduleCall::Put(name) => {
                 let schedule = read_schedule(io, request, name)?;
+                if !io.broker.catalogue().storage().has_format_7 {
+                    // No schedule is stored.
+                    check_zone(schedule.timetable.zone(), None)?;
+                }
                 // Creating the queue now starts the storage, and shows the client any reason why the runs would be refused.
                 let queue = io.broker.catalogue().find(schedule.queue.as_str());
-                match queue.filter(|queue| io.broker.catalogue().is_confirmed(*queue)) {
+                let queue = match queue.filter(|queue| io.broker.catalogue().is_confirmed(*queue)) {
                     None => return first_use::wait(io, parked, request, &schedule.queue, true).map(|()| None),
                     Some(queue) if !is_queue(io.broker, queue) => return Err(Problem::needs_queue()),
                     Some(queue) if io.broker.catalogue().feeds().is_feed(queue) => {
                         return Err(PublishError::Feed.into());
                     }
-                    Some(_) => {}
-                }
-                if let Some(warning) = &schedule.warning {
+                    Some(queue) => queue,
+                };
+                for warning in &schedule.warnings {
                     io.transport.response_options().add_warning(request.conn(), format!("{warning}."));
                 }
-                let change = ScheduleChange::Put(schedule.to_stored(), io.broker.millis());
-                (Purpose::Put(schedule.name), ScheduleRequest::Change(change))
+                let definition = schedule.to_stored();
+                match explain_abbreviation(&definition.timezone) {
+                    Some(_) => (
+                        Purpose::CheckZone(queue, definition),
+                        ScheduleRequest::Query(ScheduleQuery::Named(schedule.name)),
+                    ),
+                    None => put(queue, definition),
+                }
             }
             ScheduleCall::Delete(name) => {
                 let name = changeable_name(io, name)?;
@@ -290,7 +327,20 @@ impl ScheduleRequests {
             (Purpose::Read(Reading { shape: Shape::One(_, STORED), .. }), StorageResponse::Failed(_)) => {
                 return io.complete(conn, Err(not_confirmed()));
             }
-            (_, StorageResponse::Failed(error)) => return io.complete(conn, Err(Problem::storage(error))),
+            (_, StorageResponse::Failed(error)) => {
+                if error == StorageError::Refused(Refusal::GroupFull) {
+                    io.limit_reached(Limit::NamespaceStorage);
+                }
+                return io.complete(conn, Err(Problem::storage(error)));
+            }
+            (Purpose::CheckZone(queue, definition), StorageResponse::Schedules { schedules, .. }) => {
+                if let Err(problem) = check_zone(&definition.timezone, schedules.first()) {
+                    return io.complete(conn, Err(problem));
+                }
+                let (purpose, request) = put(queue, definition);
+                self.pending.insert(key, (conn, purpose));
+                return io.broker.schedule_request(&mut io.cx, tag(key), request);
+            }
             (Purpose::Delete, StorageResponse::Written(Written::Count(count))) => {
                 let response = (count > 0).then(|| Response::message("Success: the schedule is deleted."));
                 return io.complete(conn, response.ok_or_else(no_schedule));
@@ -318,7 +368,10 @@ impl ScheduleRequests {
             }
             (purpose, response) => return debug_assert!(false, "{response:?} is not a response for {purpose:?}"),
         };
-        let Some(request) = reading.next_request(io) else { return io.complete(conn, reading.response()) };
+        let Some(request) = reading.next_request(io) else {
+            let response = reading.response(io, conn);
+            return io.complete(conn, response);
+        };
         self.pending.insert(key, (conn, Purpose::Read(reading)));
         io.broker.schedule_request(&mut io.cx, tag(key), request);
     }

@@ -2,6 +2,9 @@
 //!
 //! Each such schedule has a [`Progress`], which adds its runs. The schedules of the configuration keep theirs. A stored schedule has one only
 //! while it is due: the storage has an index of those, through which a *pass* goes once a second.
+//!
+//! A pass reads a page of due schedules, and makes all their offers at once, so that they share their log entries and syncs. It reads the next
+//! page while those are being stored.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,7 +12,8 @@ use std::time::Duration;
 
 use wrs_storage::protocol::{SchedulePosition, ScheduleQuery, StoredSchedule};
 
-use super::schedule_progress::{Progress, REQUEST_TIMEOUT, Requests};
+use super::schedule_progress::{Progress, REQUEST_TIMEOUT, Requests, clock};
+use super::schedule_times::RunTimesCache;
 use super::{ID, tag};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::FIRST_SHARD;
@@ -23,8 +27,10 @@ use crate::users::schedules::Schedules;
 /// Schedules are checked at multiples of this on the wall clock, so a check falls on each due time. The checks in between detect that this
 /// node has become the leader.
 const CHECK_INTERVAL_MS: u64 = 250;
-/// The most stored schedules that are read at a time. The next page is read once fewer are in progress, so that other writes wait for few.
-const PAGE_SCHEDULES: u32 = 32;
+/// The most stored schedules that are read at a time. Other writes wait for the offers of up to two pages.
+const PAGE_SCHEDULES: u32 = 512;
+/// The next page is read while fewer stored schedules than this are in progress, however short the last one was.
+const IN_PROGRESS_MIN: usize = 32;
 
 /// The state of the pass through the stored schedules that are due.
 #[derive(Debug)]
@@ -45,21 +51,30 @@ pub(super) struct Scheduler {
     requests: Requests,
     /// No `progress` has anything to do at these times, in milliseconds since 1970.
     idle: Range<u64>,
+    /// Whether the storage existed at the last check.
+    has_storage: bool,
     pass: Pass,
+    /// The number of schedules in the last page. The storage also limits a page's bytes, so this limits those in progress.
+    page_length: usize,
+    times: RunTimesCache,
     timer: Option<Time>,
 }
 
 impl Default for Scheduler {
     fn default() -> Self {
-        let (progress, requests) = Default::default();
-        Scheduler { configured: None, progress, requests, idle: 0..0, pass: Pass::Ended(0), timer: None }
+        let (progress, requests, times) = Default::default();
+        Scheduler {
+            configured: None,
+            progress,
+            requests,
+            idle: 0..0,
+            has_storage: false,
+            pass: Pass::Ended(0),
+            page_length: 0,
+            times,
+            timer: None,
+        }
     }
-}
-
-/// The storage starts with the first durable channel. Until then, any node creates the queues.
-fn is_leading(io: &Io) -> bool {
-    let leads = io.broker.storage_overview().local.leadership.is_some() || !io.broker.has_storage();
-    leads && io.broker.is_serving(io.cx.now) && io.broker.millis() > 0
 }
 
 fn may_have_stored_schedules(io: &Io) -> bool {
@@ -75,18 +90,29 @@ impl Scheduler {
     pub(super) fn wake(&mut self, io: &mut Io) {
         let has_schedules = !io.broker.schedules().is_empty() || may_have_stored_schedules(io);
         if self.timer.is_none() && has_schedules && io.broker.addr().1 == FIRST_SHARD {
-            let delay = Duration::from_millis(CHECK_INTERVAL_MS - io.broker.millis() % CHECK_INTERVAL_MS);
+            let delay = Duration::from_millis(CHECK_INTERVAL_MS - clock(io).unwrap_or(0) % CHECK_INTERVAL_MS);
             io.set_timer(&mut self.timer, ID, AdapterTimer::Retry, Some(io.cx.now + delay));
         }
     }
 
     pub(super) fn on_timer(&mut self, io: &mut Io) {
         self.timer = None;
-        let current = is_leading(io).then(|| io.broker.schedules().clone());
-        if current.as_ref().map(Arc::as_ptr) != self.configured.as_ref().map(Arc::as_ptr) {
-            self.replace_schedules(io, current);
+        let now = clock(io).filter(|_| io.broker.is_serving(io.cx.now));
+        // Without the storage, the schedules have started by this node's own clock.
+        let has_new_storage = std::mem::replace(&mut self.has_storage, io.broker.has_storage()) != self.has_storage;
+        if self.configured.is_some() && (now.is_none() || has_new_storage) {
+            self.replace_schedules(io, None, 0);
         }
-        let now = io.broker.millis();
+        if let Some(now) = now {
+            self.check(io, now);
+        }
+        self.wake(io);
+    }
+
+    fn check(&mut self, io: &mut Io, now: u64) {
+        if self.configured.as_ref().is_none_or(|configured| !Arc::ptr_eq(configured, io.broker.schedules())) {
+            self.replace_schedules(io, Some(io.broker.schedules().clone()), now);
+        }
         if !self.idle.contains(&now) {
             self.progress.retain(|_, progress| {
                 progress.advance(io, &mut self.requests);
@@ -96,16 +122,15 @@ impl Scheduler {
             self.idle = now..ends.min().unwrap_or(u64::MAX);
         }
         self.continue_pass(io);
-        self.wake(io);
     }
 
-    /// The stored schedules that were in progress are still due, so the next pass finds them.
-    fn replace_schedules(&mut self, io: &mut Io, schedules: Option<Arc<Schedules>>) {
+    /// New definitions start after `since`. The stored schedules that were in progress are still due, so the next pass finds them.
+    fn replace_schedules(&mut self, io: &mut Io, schedules: Option<Arc<Schedules>>, since: u64) {
         let mut old = std::mem::take(&mut self.progress);
         for schedule in schedules.iter().flat_map(|schedules| schedules.iter()) {
             let continues = old.get_mut(&schedule.name).is_some_and(|progress| progress.continue_with(schedule));
             let progress = continues.then(|| old.remove(&schedule.name)).flatten();
-            let progress = progress.unwrap_or_else(|| Progress::new(schedule.clone(), io.broker.millis()));
+            let progress = progress.unwrap_or_else(|| Progress::new(schedule.clone(), since));
             self.progress.insert(schedule.name.clone(), progress);
         }
         for progress in old.values_mut() {
@@ -125,7 +150,8 @@ impl Scheduler {
     /// Reads the next page of due schedules, if it is time for that.
     fn continue_pass(&mut self, io: &mut Io) {
         let Some(configured) = self.configured.as_ref().filter(|_| may_have_stored_schedules(io)) else { return };
-        let (now, has_room) = (io.broker.millis(), self.progress.len() < configured.len() + PAGE_SCHEDULES as usize);
+        let Some(now) = clock(io) else { return };
+        let has_room = self.progress.len() < configured.len() + self.page_length.max(IN_PROGRESS_MIN);
         let after = match &self.pass {
             Pass::Ended(second) if has_room && *second != now / 1_000 => None,
             Pass::Paused(position) if has_room => Some(position.clone()),
@@ -137,7 +163,7 @@ impl Scheduler {
         io.broker.schedule_request(&mut io.cx, tag(key), ScheduleRequest::Query(query));
     }
 
-    fn on_due(&mut self, io: &mut Io, stored: StoredSchedule) {
+    fn on_due(&mut self, io: &mut Io, stored: StoredSchedule, now: u64) {
         let (name, queue) = (stored.definition.name.clone(), stored.definition.queue.clone());
         self.idle = 0..0;
         if let Some(progress) = self.progress.get_mut(&name) {
@@ -145,7 +171,7 @@ impl Scheduler {
             if self.configured.as_ref().is_some_and(|configured| configured.get(&name).is_some()) {
                 progress.offer_again();
             }
-        } else if let Some(mut progress) = Progress::of_stored(stored) {
+        } else if let Some(mut progress) = Progress::of_stored(stored, &mut self.times, now) {
             progress.advance(io, &mut self.requests);
             self.progress.insert(name, progress);
         } else {
@@ -155,21 +181,22 @@ impl Scheduler {
     }
 
     pub(super) fn on_broker(&mut self, io: &mut Io, key: Key, notification: Notification) {
-        match (self.requests.remove(&key), notification) {
-            (Some(name), notification) => {
+        match (self.requests.remove(&key), notification, clock(io)) {
+            (Some(name), notification, _) => {
                 let Some(progress) = self.progress.get_mut(&name) else { return };
                 progress.on_result(io, &mut self.requests, notification);
                 if progress.is_finished() {
                     self.progress.remove(&name);
                 }
             }
-            (None, Notification::Storage(StorageResponse::Schedules { schedules, next })) => {
-                self.pass = next.map_or(Pass::Ended(io.broker.millis() / 1_000), Pass::Paused);
+            (None, Notification::Storage(StorageResponse::Schedules { schedules, next }), Some(now)) => {
+                self.pass = next.map_or(Pass::Ended(now / 1_000), Pass::Paused);
+                self.page_length = schedules.len();
                 for stored in schedules {
-                    self.on_due(io, stored);
+                    self.on_due(io, stored, now);
                 }
             }
-            (None, _) => self.pass = Pass::Ended(io.broker.millis() / 1_000),
+            (None, _, now) => self.pass = Pass::Ended(now.unwrap_or(0) / 1_000),
         }
         self.continue_pass(io);
     }

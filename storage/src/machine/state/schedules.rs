@@ -4,10 +4,11 @@ use super::Machine;
 use crate::machine::header::Content;
 use crate::machine::map::{Map, Result};
 use crate::machine::queue::{NamedRow, stored_schedules};
+use crate::machine::sessions::Outcome;
 use crate::machine::summary::{FORMAT_5, FORMAT_7};
 use crate::protocol::{
-    AppendOptions, ChannelKey, LastRun, RunState, ScheduleDefinition, SchedulePosition, ScheduleQuery, ScheduledRun,
-    StoredSchedule, Written,
+    AppendOptions, ChannelKey, LastRun, RunState, ScheduleChange, ScheduleDefinition, SchedulePosition, ScheduleQuery,
+    ScheduledRun, StoredSchedule, Written,
 };
 
 impl Machine {
@@ -32,6 +33,16 @@ impl Machine {
             Some(name) if self.format >= FORMAT_7 => stored_schedules::remove(map, name, &mut self.totals.bytes),
             _ => Ok(false),
         }
+    }
+
+    pub(super) fn change_schedule(
+        &mut self,
+        map: &mut dyn Map,
+        change: ScheduleChange,
+        bytes_max: u64,
+    ) -> Result<Outcome> {
+        let wall_time = self.clock().map(|reading| reading.offset.saturating_add(self.now.time));
+        stored_schedules::change(map, change, wall_time, &mut self.totals.bytes, bytes_max)
     }
 
     /// Returns the last run of the schedule that has this queue and this group. `time` may be after the last entry.

@@ -1,11 +1,11 @@
 //! The schedules that clients define at run time. Each has a run at every multiple of its *period*, which is also its digest.
 
 use super::cases::Store;
-use super::format_7::{HOUR_MS, grouped};
+use super::format_7::{EPOCH, HOUR_MS, grouped};
 use super::{QUEUE, fails_with, messages, replace};
 use crate::machine::keys::{Key, Space};
 use crate::machine::sessions::Outcome;
-use crate::machine::{disable_schedules, rows};
+use crate::machine::{disable_schedules, groups, rows};
 use crate::mutants::Mutant;
 use crate::protocol::*;
 
@@ -13,9 +13,21 @@ fn change(change: ScheduleChange) -> Operation {
     Operation::Schedule(Box::new(change))
 }
 
-pub(crate) fn put(name: &str, period: u64, now: u64) -> Operation {
+fn definition(name: &str, period: u64) -> ScheduleDefinition {
     let [name, queue, cron, timezone] = [name, "jobs", "* * * * *", "UTC"].map(str::to_owned);
-    change(ScheduleChange::Put(ScheduleDefinition { name, queue, cron, timezone, data: None, digest: period }, now))
+    ScheduleDefinition { name, queue, cron, timezone, data: None, digest: period }
+}
+
+pub(crate) fn put(name: &str, period: u64, now: u64) -> Operation {
+    change(ScheduleChange::Put(definition(name, period), now))
+}
+
+/// Defines a schedule with this many bytes of data, from a node whose clock shows 1970. Each quota group has its own queue.
+fn define(name: &str, data_bytes: usize, group: u64, bytes_max: u64) -> Operation {
+    let data = (data_bytes > 0).then(|| "1".repeat(data_bytes));
+    let queue = if group == 1 { "jobs" } else { "else" }.to_owned();
+    let definition = ScheduleDefinition { queue, data, ..definition(name, 10) };
+    change(ScheduleChange::Define { definition, time: 5, quota: Quota { group, bytes_max } })
 }
 
 pub(crate) fn delete(name: &str) -> Operation {
@@ -239,6 +251,54 @@ fn the_number_and_the_bytes_of_schedules_are_limited() {
         results.map(|change| store.write(change).err()),
         [None, Some(Refusal::TooManySchedules), None, None, None]
     );
+}
+
+#[test]
+fn a_schedule_starts_at_the_time_of_the_wall_clock() {
+    let mut store = Store::in_format_7();
+    store.write(define("a", 0, 1, u64::MAX)).unwrap();
+    assert!((EPOCH..=store.wall_time()).contains(&store.schedule("a").unwrap().since));
+}
+
+#[test]
+fn a_schedule_counts_towards_its_quota_until_it_moves_or_ends() {
+    let mut store = Store::in_format_7();
+    let charges = |store: &Store| [1, 2].map(|group| groups::charge(&store.map, group).unwrap());
+    store.write(define("a", 1_000, 1, 2_000)).unwrap();
+    let charge = store.machine.totals().bytes;
+    for (change, result, expected) in [
+        (define("b", 1_000, 1, 2_000), Err(Refusal::GroupFull), [charge, 0]),
+        (define("a", 2_000, 1, 2_000), Err(Refusal::GroupFull), [charge, 0]),
+        // A full namespace accepts a change that adds nothing.
+        (define("a", 900, 1, 1), Ok(0), [charge - 100, 0]),
+        (define("a", 800, 2, 1_000), Err(Refusal::GroupFull), [charge - 100, 0]),
+        (define("a", 1_000, 2, charge), Ok(0), [0, charge]),
+        (define("b", 1_000, 1, 2_000), Ok(1), [charge, charge]),
+        (delete("b"), Ok(1), [0, charge]),
+    ] {
+        assert_eq!((store.write(change), charges(&store)), (result.map(Written::Count), expected));
+        assert_eq!(store.machine.totals().bytes, expected.iter().sum());
+    }
+    assert_eq!(store.write(from_file(stored_offer("a", 0, 10, 22, 22))), Ok(Written::TakenOver));
+    assert_eq!(charges(&store), [0, 0]);
+}
+
+#[test]
+fn repeating_a_schedule_of_an_earlier_release_charges_its_quota_and_changes_nothing_else() {
+    let mut store = Store::in_format_7();
+    store.write(put("a", 10, 15)).unwrap();
+    let before = (store.schedule("a"), store.machine.totals().bytes);
+    for _ in 0..2 {
+        assert_eq!(store.write(define("a", 0, 1, 1)), Ok(Written::Count(0)));
+        assert_eq!((store.schedule("a"), groups::charge(&store.map, 1).unwrap()), before);
+    }
+}
+
+#[test]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
+fn the_mutants_of_defined_schedules_fail() {
+    assert!(fails_with(Mutant::StartsSchedulesByRequestTime, a_schedule_starts_at_the_time_of_the_wall_clock));
+    assert!(fails_with(Mutant::SchedulesIgnoreQuota, a_schedule_counts_towards_its_quota_until_it_moves_or_ends));
 }
 
 #[test]

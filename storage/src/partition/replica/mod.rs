@@ -175,6 +175,13 @@ impl Replica {
         }
     }
 
+    /// A service that starts later need not know, because it gets no request over a closed link.
+    pub(super) fn on_link(&mut self, session: u64, is_up: bool) {
+        if let Some(service) = self.election.service_mut() {
+            service.on_link(session, is_up);
+        }
+    }
+
     /// Returns false if the backup is unknown.
     pub(super) fn on_backup(
         &mut self,

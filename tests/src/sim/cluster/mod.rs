@@ -62,6 +62,7 @@ mod phases;
 pub mod plan;
 pub mod presence;
 pub mod probes;
+pub mod punctuality;
 pub mod pusher_presence;
 pub mod races;
 pub mod rechecks;

@@ -1,8 +1,11 @@
 //! A node or a cluster as the [`Servers`] of a stage.
 
+use std::time::Duration;
+
 use wrs_core::access::Reload;
 use wrs_core::config::Config;
 use wrs_core::host::{Machine, perform};
+use wrs_core::input::Input;
 
 use super::data_directory::DiskHealth;
 use super::driven::{self, Call};
@@ -200,6 +203,16 @@ impl Servers for World {
             Failure::HangStorage => self.state.storage[slot].hang_until(until),
             Failure::Fill => self.set_disk_health(slot, DiskHealth::Full(0)),
             Failure::PauseReplication | Failure::Failover => panic!("nodes have no {failure:?}"),
+        }
+    }
+
+    fn kill_process(&mut self, slot: usize) {
+        self.stop(slot, false, false);
+    }
+
+    fn set_clock(&mut self, slot: usize, since_epoch: Duration) {
+        for shard in 0..self.processes[slot].len() {
+            self.handle_input(slot, shard, Input::Clock { since_epoch });
         }
     }
 

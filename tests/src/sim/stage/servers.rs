@@ -1,5 +1,7 @@
 //! The interface to a simulated deployment: a node, a cluster, relays, or a cluster and relays.
 
+use std::time::Duration;
+
 use wrs_core::access::Reload;
 use wrs_core::host::{UrlRequest, UrlResponse};
 
@@ -80,6 +82,16 @@ pub(crate) trait Servers {
 
     /// Freezes and hangs end after `span`, and the other failures with [`Servers::heal`].
     fn fail(&mut self, server: usize, failure: Failure, span: u64);
+
+    /// Like [`Failure::Kill`], but never a power cut, so the other nodes see its links close.
+    fn kill_process(&mut self, _node: usize) {
+        panic!("only nodes have links");
+    }
+
+    /// Steps the wall clock of a running node, whose other clocks continue.
+    fn set_clock(&mut self, _node: usize, _since_epoch: Duration) {
+        panic!("only nodes have clocks of their own");
+    }
 
     fn has_exited(&self, server: usize) -> bool;
 

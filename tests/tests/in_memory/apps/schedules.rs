@@ -82,6 +82,17 @@ fn the_list_shows_the_state_of_the_last_task_and_a_deleted_queue_loses_no_run() 
 }
 
 #[test]
+fn the_numbers_in_the_data_arrive_unchanged() {
+    let data = "[6.626e-34,9007199254740991.0,123456789012345678901234567890]";
+    let mut app =
+        start(&[&format!(r#"WRS_SCHEDULES={{"tick":{{"queue":"jobs:a","cron":"* * * * *","data":{data}}}}}"#)]);
+    app.wait(5 * SECOND);
+    pass(&mut app, 0);
+    let mut jobs = Jobs { app, path: "/channels/jobs:a".to_owned(), token: API_TOKEN.to_owned() };
+    assert_eq!(jobs.work_off(), [format!(r#"{{"due":{},"data":{data}}}"#, due(0))]);
+}
+
+#[test]
 fn only_a_manager_publishes_with_the_name_of_a_schedule_to_its_queue() {
     let allow = json!([{"channels": "jobs:*", "may": ["send"]}]);
     let schedules = r#"WRS_SCHEDULES={"n":{"queue":"jobs:a","cron":"@yearly"}}"#;

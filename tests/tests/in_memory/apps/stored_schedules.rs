@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::app::{API_TOKEN, body};
+use super::app::{API_TOKEN, App, body};
 use super::queues::{Jobs, start, texts};
 use super::schedules::{due, logged, pass, runs};
 
@@ -81,6 +81,10 @@ fn a_mistake_is_named_and_a_name_of_the_file_is_refused() {
         ("a", r#"{"queue":"jobs:a","cron":"@daily","name":"b"}"#, "name in the path"),
         ("a", r#"{"queue":"jobs:a","cron":"@daily","disabled":true}"#, "remove it to enable"),
         ("a?timezone=UTC", r#"{"queue":"jobs:a","cron":"@daily"}"#, "in the JSON body"),
+        ("a", r#"{"queue":"jobs:a","cron":"@daily","timezone":"est"}"#, "America/New_York"),
+        ("a", r#"{"queue":"jobs:a","cron":"@daily","timezone":"MST"}"#, "Etc/GMT+7"),
+        ("jos!C3!A9", r#"{"queue":"jobs:a","cron":"@daily"}"#, "escapes = true"),
+        (&"x".repeat(101), r#"{"queue":"jobs:a","cron":"@daily"}"#, "1 to 100"),
         ("a%20b", r#"{"queue":"jobs:a","cron":"@daily"}"#, "invalid name"),
     ] {
         let (status, problem) = jobs.schedule("PUT", &format!("/{name}"), definition);
@@ -93,6 +97,66 @@ fn a_mistake_is_named_and_a_name_of_the_file_is_refused() {
     for method in ["GET", "PUT", "DELETE"] {
         assert_eq!(jobs.app.request(method, "/schedules/a", "", "", "").status, 401);
     }
+}
+
+#[test]
+fn an_edit_cannot_introduce_an_abbreviation_and_the_file_only_warns_of_one() {
+    let mut jobs = server(&[r#"WRS_SCHEDULES={"file":{"queue":"jobs:b","cron":"@yearly","timezone":"EST"}}"#]);
+    assert_eq!(jobs.put_schedule("a", "@daily"), 201);
+    jobs.app.wait(3 * SECOND);
+    for name in ["/a", "/b"] {
+        let (status, problem) = jobs.schedule("PUT", name, r#"{"queue":"jobs:a","cron":"@daily","timezone":"EST"}"#);
+        assert!(status == 400 && problem.to_string().contains("Etc/GMT+5"), "{problem}");
+    }
+    assert_eq!(jobs.schedule("GET", "/a", "").1["data"]["timezone"], "UTC");
+    assert!(jobs.schedule("GET", "/file", "").1["warnings"].to_string().contains("America/New_York"));
+}
+
+#[test]
+fn a_name_can_contain_any_id_and_so_can_the_name_of_its_task() {
+    let mut jobs = server(&["WRS_ESCAPES=true"]);
+    for (minute, name) in (0..).zip(["digest:ada+1@example.com", "digest:auth0|jos!C3!A9", &"x".repeat(100)]) {
+        let path = name.replace('|', "%7C");
+        assert_eq!(jobs.put_schedule(&path, "* * * * *"), 201);
+        pass(&mut jobs.app, minute);
+        assert_eq!(jobs.schedule("DELETE", &format!("/{path}"), "").0, 200);
+        let header = format!("WRS-Name: {name}\r\n");
+        assert_eq!(jobs.app.request("POST", "/channels/jobs:a/messages", API_TOKEN, &header, "x").status, 200);
+        let tasks = jobs.lease("limit=9&for=1h");
+        assert_eq!((texts(&tasks, "name"), &tasks[0]["group"]), (vec![name; 2], &json!(format!("schedule:{name}"))));
+    }
+}
+
+#[test]
+fn schedules_and_tasks_share_the_storage_of_their_namespace() {
+    let namespaces =
+        json!({"jobs": {"pattern": "work-queue", "maxStorage": "64KiB"}, "free": {"pattern": "work-queue"}});
+    let mut jobs =
+        Jobs { app: App::start(&namespaces, &["WRS_DATA_DIR=data"]), path: String::new(), token: API_TOKEN.to_owned() };
+    let data = "x".repeat(40_000);
+    let put = |jobs: &mut Jobs, name: &str, queue: &str| {
+        jobs.schedule("PUT", name, &json!({"queue": queue, "cron": "@yearly", "data": data}).to_string())
+    };
+    let add = |jobs: &mut Jobs| jobs.app.request("POST", "/channels/jobs:a/messages", API_TOKEN, "", &data).status;
+    assert_eq!([put(&mut jobs, "/a", "jobs:a").0, put(&mut jobs, "/a", "jobs:a").0], [201, 200]);
+    let (status, problem) = put(&mut jobs, "/b", "jobs:b");
+    assert!(problem["code"] == "storage-full" && problem.to_string().contains("maxStorage"), "{problem}");
+    assert_eq!(add(&mut jobs), status);
+    assert_eq!([put(&mut jobs, "/a", "free:a").0, add(&mut jobs)], [200, 200]);
+}
+
+#[test]
+fn runs_that_are_due_together_share_their_syncs() {
+    const COUNT: usize = 300;
+    let mut jobs = server(&[]);
+    for tenant in 0..COUNT {
+        assert_eq!(jobs.put_schedule(&format!("digest:{tenant}"), "0 * * * *"), 201);
+    }
+    jobs.app.wait(3 * SECOND);
+    let before = jobs.app.metric("wrs_storage_syncs_total");
+    pass(&mut jobs.app, 60);
+    let syncs = jobs.app.metric("wrs_storage_syncs_total") - before;
+    assert!(jobs.app.metric("wrs_schedule_runs_total") == COUNT as u64 && syncs <= 6, "{syncs} syncs");
 }
 
 #[test]

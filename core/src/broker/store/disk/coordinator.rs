@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use wrs_storage::protocol::{DiskStatus, Founding, Health, Input, Member, Status, View};
+use wrs_storage::protocol::{DiskStatus, Founding, Health, Input, Leadership, Member, Status, View};
 
 use super::CHECK_INTERVAL;
 use super::messages;
@@ -44,6 +44,15 @@ pub(super) struct Coordinator {
     tombstones: Tombstones,
     /// Until when each node is marked as leaving.
     removing: BoxedMap<u64, Time>,
+    clock: Option<AgreedClock>,
+}
+
+/// The last time that this node's thread has announced as the leader. It arrives late, so this clock is never ahead of the thread's.
+#[derive(Clone, Copy, Debug)]
+struct AgreedClock {
+    leadership: Leadership,
+    millis: u64,
+    received: Time,
 }
 
 fn own_node(bus: &Bus) -> Option<u64> {
@@ -90,6 +99,16 @@ impl Coordinator {
         self.has_format_7 = disk.format >= 7;
         self.monitor.on_disk(bus, disk);
         self.check_thread(bus, bytes_max);
+    }
+
+    pub(super) fn on_clock(&mut self, now: Time, leadership: Leadership, millis: u64) {
+        self.clock = Some(AgreedClock { leadership, millis, received: now });
+    }
+
+    /// The time on which the nodes agree, in milliseconds since 1970. Only the leader's node knows it.
+    pub(super) fn agreed_millis(&self, now: Time) -> Option<u64> {
+        let clock = self.clock.filter(|clock| self.overview.local.leadership == Some(clock.leadership))?;
+        Some(clock.millis.saturating_add(now.since(clock.received).as_millis() as u64))
     }
 
     /// Notices when the thread stops reporting, as on a hanging disk, and when it continues.

@@ -168,6 +168,16 @@ impl Disk {
         if self.coordinator.is_started() { self.coordinator.overview() } else { &self.overview }
     }
 
+    pub(in crate::broker) fn agreed_millis(&self, now: Time) -> Option<u64> {
+        self.coordinator.agreed_millis(now)
+    }
+
+    pub(in crate::broker) fn on_link_changed(&self, bus: &mut Bus, node: NodeSession, is_up: bool) {
+        if self.coordinator.is_started() {
+            bus.out.pass_to_storage(Input::Link { session: node.0, is_up });
+        }
+    }
+
     pub(in crate::broker) fn backups(&mut self) -> &mut Backups {
         &mut self.backups
     }
@@ -429,6 +439,7 @@ impl Disk {
             Output::Log { is_warning: true, message } => bus.out.log(Event::StorageWarning { message }),
             Output::Log { is_warning: false, message } => bus.out.log(Event::StorageInfo { message }),
             Output::Disk(disk) => self.coordinator.on_disk(bus, disk, self.bytes_max),
+            Output::Clock { leadership, millis } => self.coordinator.on_clock(bus.now, leadership, millis),
             Output::Ready { node } => self.coordinator.on_ready(node),
             Output::Fatal(why) => bus.request_control(ControlRequest::StorageFailed(why)),
         }

@@ -5,11 +5,12 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use wrs_storage::protocol::{
     self as stored, Append, AppendOptions, Blob, ChannelKey, GroupRun, Kind, Message, Nack, Operation, Quota, RunOffer,
-    ScheduledRun, Settings, TaskTerms, Terms, Wait,
+    ScheduleChange, ScheduleDefinition, ScheduledRun, Settings, TaskTerms, Terms, Wait,
 };
 
 use crate::auth::account::digest;
 use crate::base::id::ChannelId;
+use crate::base::versions::SCHEDULE_QUOTAS_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::history::Batch;
 use crate::broker::history::request::BatchTasks;
@@ -123,19 +124,31 @@ pub(super) fn identity(frames: &[u8]) -> u128 {
     u128::from_le_bytes(digest.first_chunk().copied().unwrap_or_default())
 }
 
+/// The write that stores a schedule of the queue `id`. A namespace without `maxStorage` is charged too, because it may get one later.
+pub(super) fn put_schedule(bus: &Bus, id: ChannelId, definition: ScheduleDefinition) -> Operation {
+    let quota = bus.common.quotas.of(bus.catalogue, id).map(|(namespace, limits)| Quota {
+        group: digest(namespace).get(),
+        bytes_max: limits.storage.unwrap_or(u64::MAX),
+    });
+    Operation::Schedule(Box::new(match quota.filter(|_| bus.all_support(SCHEDULE_QUOTAS_SINCE)) {
+        Some(quota) => ScheduleChange::Define { definition, time: bus.millis(), quota },
+        None => ScheduleChange::Put(definition, bus.millis()),
+    }))
+}
+
 /// The write that offers a schedule's run. `batch` has its task, and only a stored schedule has a revision.
 pub(super) fn offer(
     bus: &Bus,
     id: ChannelId,
     settings: Settings,
-    (offer, revision): (RunOffer, Option<u64>),
+    (offer, time, revision): (RunOffer, u64, Option<u64>),
     group: String,
     batch: &Batch,
 ) -> Operation {
     let groups = vec![GroupRun { group: Some(group), count: 1 }];
     let terms = TaskTerms::Shared(Terms { wait: Wait::NONE, identity: Some(identity(&batch.frames)) });
     let run = revision.map_or(ScheduledRun::Configured(offer), |revision| ScheduledRun::Stored(offer, revision));
-    let append = Append { quota: quota(bus, id), ..append(batch, &batch.frames, settings, bus.millis(), 0) };
+    let append = Append { quota: quota(bus, id), ..append(batch, &batch.frames, settings, time, 0) };
     Operation::Append(append.with(AppendOptions { groups, terms, run: Some(Box::new(run)), ..AppendOptions::NONE }))
 }
 

@@ -172,9 +172,9 @@ impl Disk {
                 let operation = Operation::PauseFor { settings, duration_ms, time: bus.millis() };
                 return self.write(bus, channel, operation, Write::Client(tag));
             }
-            StorageRequest::Offer { offer, revision, group, frame } => {
+            StorageRequest::Offer { offer, time, revision, group, frame } => {
                 let batch = Batch { from: bus.client(tag.key), key: None, frames: frame };
-                let operation = operations::offer(bus, id, settings, (offer, revision), group, &batch);
+                let operation = operations::offer(bus, id, settings, (offer, time, revision), group, &batch);
                 return self.write(bus, channel, operation, Write::Client(tag));
             }
             StorageRequest::AckAndTake { acks, limit, lease_ms, details } => {
@@ -222,6 +222,13 @@ impl Disk {
                 Request::LastRuns { ticket, schedules }
             }
             ScheduleRequest::Query(query) => Request::Schedules { ticket, query },
+            ScheduleRequest::Put(queue, definition) => {
+                // The schedule starts at the time of the wall clock, which must be current.
+                self.session.use_format_7(bus);
+                self.session.report_clock(bus);
+                let operation = operations::put_schedule(bus, queue, definition);
+                return self.write(bus, ChannelKey(0), operation, Write::Client(tag));
+            }
             ScheduleRequest::Change(change) => {
                 return self.write(bus, ChannelKey(0), Operation::Schedule(Box::new(change)), Write::Client(tag));
             }

@@ -13,11 +13,11 @@ use crate::machine::keys::{self, Key, Space};
 use crate::machine::map::{Direction, Map, Result};
 use crate::machine::page::page_bytes;
 use crate::machine::queue::rows::GroupId;
-use crate::machine::rows;
 use crate::machine::sessions::Outcome;
 use crate::machine::update::{Update, step_rows};
+use crate::machine::{groups, rows};
 use crate::protocol::{
-    CLOCK_STEP_MAX_MS, Deferral, LastRun, Refusal, RunOffer, SCHEDULES_MAX, ScheduleChange, ScheduleDefinition,
+    CLOCK_STEP_MAX_MS, Deferral, LastRun, Quota, Refusal, RunOffer, SCHEDULES_MAX, ScheduleChange, ScheduleDefinition,
     SchedulePosition, ScheduleQuery, StoredSchedule, Written,
 };
 
@@ -39,6 +39,15 @@ struct DefinitionRow {
     definition: ScheduleDefinition,
     /// When it got its expression and time zone.
     since: u64,
+    /// The quota group that is charged for it. A schedule from [`ScheduleChange::Put`] has none.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "rows::trailing")]
+    quota_group: Option<u64>,
+}
+
+impl DefinitionRow {
+    fn charge(&self) -> u64 {
+        CHARGE + self.definition.bytes() as u64
+    }
 }
 
 /// A disabled schedule has none.
@@ -65,8 +74,30 @@ fn index_key(time: u64, name: &str) -> Key {
     GroupId::of(name).key_in(Key::new(Space::SchedulesByTime).with(time))
 }
 
-fn charge(definition: &ScheduleDefinition) -> u64 {
-    CHARGE + definition.bytes() as u64
+/// Stores or removes a definition, and moves its charge. `bytes` is what the whole store is charged.
+fn replace_definition(
+    map: &mut dyn Map,
+    old: Option<&DefinitionRow>,
+    new: Option<&DefinitionRow>,
+    bytes: &mut u64,
+) -> Result<()> {
+    if let Some(old) = old {
+        *bytes = bytes.saturating_sub(old.charge());
+        groups::change(map, old.quota_group.unwrap_or(0), 0, old.charge())?;
+    }
+    let Some(new) = new else { return old.map_or(Ok(()), |old| map.remove(&definition_key(&old.definition.name))) };
+    *bytes += new.charge();
+    groups::change(map, new.quota_group.unwrap_or(0), new.charge(), 0)?;
+    rows::put(map, &definition_key(&new.definition.name), new, &[])
+}
+
+/// Returns whether a change adds bytes to a quota group that has no room for them. A change that adds none always fits.
+fn exceeds_quota(map: &dyn Map, old: Option<&DefinitionRow>, new: &DefinitionRow, quota: Quota) -> Result<bool> {
+    let counted = old.filter(|old| old.quota_group == new.quota_group).map_or(0, DefinitionRow::charge);
+    // A schedule without a quota group was in the same namespace if it had the same queue.
+    let uncounted = old.filter(|old| old.definition.queue == new.definition.queue).map_or(0, DefinitionRow::charge);
+    let total = groups::charge(map, quota.group)?.saturating_sub(counted) + new.charge();
+    Ok(new.charge() > counted.max(uncounted) && total > quota.bytes_max)
 }
 
 fn read_timer(map: &dyn Map, name: &str) -> Result<Option<TimerRow>> {
@@ -98,15 +129,20 @@ pub(in crate::machine) fn adds_to(map: &dyn Map, name: &str, queue: &str) -> Res
     Ok(rows::get::<DefinitionRow>(map, &definition_key(name))?.is_some_and(|row| row.definition.queue == queue))
 }
 
-/// Applies a change. `bytes` is what the whole store is charged, and may grow up to `bytes_max`.
+/// Applies a change. `wall_time` is the time on which the nodes agree. `bytes` is what the whole store is charged, and may grow up to
+/// `bytes_max`.
 pub(in crate::machine) fn change(
     map: &mut dyn Map,
     change: ScheduleChange,
+    wall_time: Option<u64>,
     bytes: &mut u64,
     bytes_max: u64,
 ) -> Result<Outcome> {
     match change {
-        ScheduleChange::Put(definition, now) => put(map, definition, now, bytes, bytes_max),
+        ScheduleChange::Put(definition, now) => put(map, definition, now, None, bytes, bytes_max),
+        ScheduleChange::Define { definition, time, quota } => {
+            put(map, definition, wall_time.unwrap_or(time), Some(quota), bytes, bytes_max)
+        }
         ScheduleChange::Delete(name) => {
             let has_existed = remove(map, &name, bytes)?;
             if has_existed {
@@ -129,33 +165,41 @@ fn put(
     map: &mut dyn Map,
     definition: ScheduleDefinition,
     now: u64,
+    quota: Option<Quota>,
     bytes: &mut u64,
     bytes_max: u64,
 ) -> Result<Outcome> {
     let name = definition.name.clone();
     let (old, timer) = (rows::get::<DefinitionRow>(map, &definition_key(&name))?, read_timer(map, &name)?);
-    if timer.is_some() && old.as_ref().is_some_and(|old| old.definition == definition) {
+    let since = old.as_ref().filter(|old| old.definition.digest == definition.digest).map_or(now, |old| old.since);
+    let new = DefinitionRow { definition, since, quota_group: quota.map(|quota| quota.group) };
+    if let Some(old) = old.as_ref().filter(|old| timer.is_some() && old.definition == new.definition) {
+        if old.quota_group != new.quota_group {
+            replace_definition(map, Some(old), Some(&new), bytes)?;
+        }
         return Ok(Ok(Written::Count(0)));
     }
     let totals: Totals = rows::get(map, &Key::new(Space::ScheduleTotals))?.unwrap_or_default();
     let totals = Totals { count: totals.count + u64::from(old.is_none()), revision: totals.revision + 1 };
-    let new_bytes =
-        (*bytes + charge(&definition)).saturating_sub(old.as_ref().map_or(0, |old| charge(&old.definition)));
+    let new_bytes = (*bytes + new.charge()).saturating_sub(old.as_ref().map_or(0, DefinitionRow::charge));
     if totals.count > SCHEDULES_MAX {
         return Ok(Err(Refusal::TooManySchedules));
     }
     if new_bytes > bytes_max.max(*bytes) {
         return Ok(Err(Refusal::StorageFull));
     }
+    if let Some(quota) = quota
+        && exceeds_quota(map, old.as_ref(), &new, quota)?
+    {
+        return Ok(Err(Refusal::GroupFull));
+    }
 
     if old.is_none() {
         // A schedule of this name may have been in the configuration. The time since its removal is no outage of the new one.
         NamedRow::erase(map, &ScheduleDefinition::group(&name))?;
     }
-    *bytes = new_bytes;
-    let since = old.as_ref().filter(|old| old.definition.digest == definition.digest).map_or(now, |old| old.since);
     rows::put(map, &Key::new(Space::ScheduleTotals), &totals, &[])?;
-    rows::put(map, &definition_key(&name), &DefinitionRow { definition, since }, &[])?;
+    replace_definition(map, old.as_ref(), Some(&new), bytes)?;
     let deferral = timer.and_then(|timer| timer.deferral);
     replace_timer(map, &name, timer, Some(TimerRow { revision: totals.revision, due: 0, offered_at: 0, deferral }))?;
     Ok(Ok(Written::Count(old.is_none().into())))
@@ -166,8 +210,7 @@ pub(in crate::machine) fn remove(map: &mut dyn Map, name: &str, bytes: &mut u64)
     let Some(old) = rows::get::<DefinitionRow>(map, &definition_key(name))? else { return Ok(false) };
     let totals: Totals = rows::require(map, &Key::new(Space::ScheduleTotals))?;
     rows::put(map, &Key::new(Space::ScheduleTotals), &Totals { count: totals.count.saturating_sub(1), ..totals }, &[])?;
-    *bytes = bytes.saturating_sub(charge(&old.definition));
-    map.remove(&definition_key(name))?;
+    replace_definition(map, Some(&old), None, bytes)?;
     let timer = read_timer(map, name)?;
     replace_timer(map, name, timer, None).map(|()| true)
 }
@@ -231,7 +274,7 @@ pub(in crate::machine) fn query(
 
     let last = found.last().filter(|_| has_more);
     let next = last.map(|(time, row)| SchedulePosition { name: row.definition.name.clone(), time: *time });
-    let complete = |(_, DefinitionRow { definition, since })| {
+    let complete = |(_, DefinitionRow { definition, since, .. })| {
         let timer = read_timer(map, &definition.name)?;
         let (revision, deferral) = timer.map_or((0, None), |timer| (timer.revision, timer.deferral));
         Ok(StoredSchedule {
