@@ -399,3 +399,18 @@ impl ScheduleRequests {
         Some(conn)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_abbreviation_is_accepted_only_if_the_stored_schedule_has_it() {
+        let [name, queue, cron, timezone] = ["a", "jobs:a", "@daily", "EST"].map(str::to_owned);
+        let definition = ScheduleDefinition { name, queue, cron, timezone, data: None, digest: 0 };
+        let last = LastRun::default();
+        let stored = StoredSchedule { definition, revision: 1, since: 0, is_disabled: false, deferral: None, last };
+        assert_eq!(["EST", "MST", "UTC"].map(|zone| check_zone(zone, Some(&stored)).is_ok()), [true, false, true]);
+        assert!(check_zone("EST", None).is_err());
+    }
+}
