@@ -156,7 +156,7 @@ fn runs_that_are_due_together_share_their_syncs() {
     let before = jobs.app.metric("wrs_storage_syncs_total");
     pass(&mut jobs.app, 60);
     let syncs = jobs.app.metric("wrs_storage_syncs_total") - before;
-    assert!(jobs.app.metric("wrs_schedule_runs_total") == COUNT as u64 && syncs <= 6, "{syncs} syncs");
+    assert!(jobs.app.metric("wrs_schedule_runs_total") == COUNT && (1..=6).contains(&syncs), "{syncs} syncs");
 }
 
 #[test]
