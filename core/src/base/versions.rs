@@ -4,8 +4,6 @@
 
 /// The conversion of a channel to a durable one with its history (`Command::Convert` and `Operation::Import`).
 pub(crate) const COPYING_SINCE: u8 = 14;
-/// A stored schedule starts by the agreed clock, and counts towards its namespace's `maxStorage` (`ScheduleChange::Define`).
-pub(crate) const SCHEDULE_QUOTAS_SINCE: u8 = 14;
 /// What a request has changed in a channel's settings (`Properties::is_customized` and `Properties::chosen`).
 pub(crate) const CUSTOMIZED_SINCE: u8 = 14;
 /// A retry on a channel without a history reserves its key on the other nodes (`KeyMessage`).
@@ -14,5 +12,5 @@ pub(crate) const KEY_RESERVATIONS_SINCE: u8 = 14;
 pub(crate) const FLUSHES_SINCE: u8 = 14;
 /// The stored markers by which a durable feed learns that sources in memory were lost.
 pub(crate) const FEED_MARKERS_SINCE: u8 = 14;
-/// Storage format 8: the priorities of tasks, the pause, cancel and list of groups, and `asOf`.
+/// Storage format 8: the priorities of tasks, the pause, cancel and list of groups, `asOf`, and `ScheduleChange::Define`.
 pub(crate) const GROUP_CONTROLS_SINCE: u8 = 14;

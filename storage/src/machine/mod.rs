@@ -17,7 +17,7 @@
 //! | 5 | `Command::UseFormat5`, or the first operation that needs it | Schedules outside their queues, the records of finished tasks, the wall clock, and whether a task's previous lease was lost |
 //! | 6 | `Command::UseFormat6` | The record of a finished task replaces older ones even if the records exceed their room. An append of tasks with differing delays needs this format, but writes the same rows as single appends. |
 //! | 7 | `Command::SetClock`, or the first operation that needs it | Delays and pauses on the wall clock, unordered queues, the sizes of groups, and stored schedules |
-//! | 8 | `Command::UseFormat8`, or the first operation that needs it | The census of groups, their pauses and their limit in bytes, priorities, superseded tasks, the turns of owners, and the receipts of repeats |
+//! | 8 | `Command::UseFormat8`, or the first operation that needs it | The census of groups, their pauses and their limit in bytes, priorities, superseded tasks, the turns of owners, the receipts of repeats, and the quotas of schedules |
 //!
 //! A format extends an existing row only by optional last fields. Shards request format 6, format 7 once it is needed, and format 8 once every node has it. The rules of
 //! the earlier formats remain, because replicas replay a log from different checkpoints and must reach identical rows.

@@ -258,6 +258,7 @@ fn a_schedule_starts_at_the_time_of_the_wall_clock() {
     let mut store = Store::in_format_7();
     store.write(define("a", 0, 1, u64::MAX)).unwrap();
     assert!((EPOCH..=store.wall_time()).contains(&store.schedule("a").unwrap().since));
+    assert_eq!(store.machine.format(), 8, "wrs 0.11 cannot read this change");
 }
 
 #[test]

@@ -17,7 +17,7 @@ mod tests;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::Operation;
+use super::{Operation, ScheduleChange};
 
 /// An encoded operation is its layout, followed by the fields of that layout. The order of the variants must never change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -83,6 +83,7 @@ impl Operation {
             Operation::Pause(settings) => settings.kind.format().max(4),
             Operation::Resume | Operation::Run(_) => 4,
             Operation::AckWithResult(..) => 5,
+            Operation::Schedule(change) if matches!(**change, ScheduleChange::Define { .. }) => 8,
             Operation::Postpone { .. } | Operation::PauseFor { .. } | Operation::Schedule(_) => 7,
             Operation::CancelWholeGroup { .. }
             | Operation::CancelAsOf { .. }
