@@ -20,12 +20,12 @@ from django.db.models import signals
 from django.tasks import task_backends
 from django.test import override_settings
 from django.utils import timezone
-from site_tasks import Refused, echo, fail
+from site_tasks import Refused, echo, fail, write
 from support import PATIENCE, Process, tasks, until, working
 from transaction_cases import rolled_back
 from wrs_client import Nack, Relay, RelayError
 from wrs_client._http import Http
-from wrs_client.django import _markers, _sweeper, _transactions
+from wrs_client.django import _markers, _sqlite, _sweeper, _transactions
 from wrs_client.django._handler import Handler
 from wrs_client.django.testing import run_tasks
 
@@ -292,6 +292,24 @@ def test_a_tenant_writes_its_markers_to_the_shared_schema(stack, worker, markers
     assert markers() == [1, 0]
 
 
+@only_postgresql
+@pytest.mark.parametrize("has_shared_table", [True, False])
+def test_the_task_of_a_tenant_without_the_shared_schema_runs_and_its_marker_is_deleted(stack, has_shared_table):
+    if not has_shared_table:
+        stack.enter_context(without_table("default"))
+    query, schema = stack.enter_context(connections["default"].cursor()), '"Acme 100%"'
+    query.execute(f"CREATE SCHEMA {schema}; SET search_path = {schema}")
+    stack.callback(query.execute, f"RESET search_path; DROP SCHEMA {schema} CASCADE")
+    call_command("migrate", verbosity=0)
+    result = committed()
+    query.execute("RESET search_path")
+    assert (run_tasks(), refreshed(result).status) == (1, "SUCCESSFUL")
+    count = f"SELECT count(*) FROM {schema}.wrs_client_marker"
+    assert query.execute(count).fetchone() == (1,)
+    _sweeper.sweep(task_backends["default"], "default", threading.Event())
+    assert query.execute(count).fetchone() == (0,)
+
+
 @pytest.mark.parametrize("is_open", [False, True])
 def test_reading_a_marker_leaves_the_connection_as_it_was(monkeypatch, is_open):
     connection = connections["default"]
@@ -332,21 +350,46 @@ def test_a_data_migration_can_enqueue_on_a_fresh_database(tmp_path, monkeypatch,
     assert (markers(), run_tasks()) == ([1, 0], 1)
 
 
-@only_sqlite
-def test_a_locked_sqlite_names_the_setting_that_waits_for_the_lock(server, markers):
-    with contextlib.closing(connections["default"].copy()) as writer, transaction.atomic():
-        markers()
-        writer.cursor().execute("BEGIN IMMEDIATE")
-        with pytest.raises(OperationalError, match="'transaction_mode': 'IMMEDIATE'"):
-            echo.enqueue()
-    assert run_tasks(deferred=True) == 0
+def test_concurrent_transactions_can_read_and_enqueue(markers):
+    barrier = threading.Barrier(4, timeout=PATIENCE)
+
+    def view():
+        with contextlib.closing(connections["default"]), transaction.atomic():
+            markers()
+            barrier.wait()
+            result = echo.enqueue()
+            barrier.wait()
+        return result
+
+    with ThreadPoolExecutor(barrier.parties) as pool:
+        results = [future.result() for future in [pool.submit(view) for _ in range(barrier.parties)]]
+    assert (markers(), run_tasks()) == ([4, 0], 4)
+    assert [refreshed(result).status for result in results] == ["SUCCESSFUL"] * 4
 
 
-def test_polling_inside_a_transaction_warns_only_on_sqlite(server, caplog):
+def test_a_task_that_its_transaction_polls_can_write(worker):
+    connections["default"].close()
     with transaction.atomic():
-        result = echo.enqueue()
-        until(lambda: refreshed(result) and tasks(server, QUEUE), [("ready", 0)])
-    assert caplog.text.count("cannot write to SQLite") == (connections["default"].vendor == "sqlite")
+        result = write.enqueue()
+        until(lambda: refreshed(result).is_finished, True)
+    assert (result.status, result.attempts) == ("SUCCESSFUL", 1)
+
+
+@only_sqlite
+@pytest.mark.parametrize("error", [OperationalError("disk I/O error"), KeyboardInterrupt()])
+def test_a_transaction_does_not_commit_without_its_markers(server, monkeypatch, markers, error):
+    monkeypatch.setattr(_sqlite, "insert", Mock(side_effect=error))
+    with pytest.raises(type(error)), transaction.atomic():
+        connections["default"].cursor().execute("CREATE TABLE orders (id int)")
+        echo.enqueue()
+    assert ("orders" in connections["default"].introspection.table_names(), tasks(server, QUEUE)) == (False, [])
+
+
+@only_sqlite
+def test_a_connection_that_may_only_query_gets_no_marker(stack, markers):
+    stack.enter_context(contextlib.closing(connections["default"])).cursor().execute("PRAGMA query_only = on")
+    result = committed()
+    assert (markers(), run_tasks(), refreshed(result).status) == ([0, 0], 1, "SUCCESSFUL")
 
 
 def test_markers_send_no_signals(stack, sweep, markers):

@@ -6,6 +6,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from django.apps import apps
+from django.db import connection
 from django.tasks import task
 from wrs_client import Nack, Release
 
@@ -78,6 +79,13 @@ def wait_for_cancellation(context):
 @task
 def has_urlconf():
     return "site_urls" in sys.modules
+
+
+@task
+def write():
+    with connection.cursor() as cursor:
+        cursor.execute("UPDATE django_migrations SET name = name || ''")
+        return cursor.rowcount
 
 
 @task

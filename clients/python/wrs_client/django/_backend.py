@@ -126,7 +126,7 @@ class Backend(BaseTaskBackend):
                 markers.set_task(relay, channel, cursor)
         result = new_result(task, self.alias, invocation, cursor)
         if transactions and cursor:
-            pending = _transactions.PendingTask(relay, channel, cursor, markers.nonce, run_after, bool(committing))
+            pending = _transactions.PendingTask(relay, channel, cursor, markers, run_after, bool(committing))
             _transactions.settle_with(transactions, result.id, pending)
         # The task is stored, so a receiver's exception must not tell the caller otherwise. Django logs it.
         signals.task_enqueued.send_robust(type(self), task_result=result)

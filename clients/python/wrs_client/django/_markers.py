@@ -2,13 +2,16 @@
 
 `enqueue` inserts a marker row in each of them, and a worker runs the task only if it finds them all. The task's signed nonce names the
 databases: it is a random key, followed by a tag for each. Workers of 0.11 would refuse a field for that purpose.
+
+SQLite has one write lock, so there the marker is *deferred* until just before the commit.
 """
 
 import contextlib
 import functools
 import hashlib
+import itertools
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -23,6 +26,7 @@ from .._errors import Nack, RelayError, Release
 from .._fate import FORBIDDEN_STATUSES
 from .._http import channel_path, log
 from .._responses import ForeignResponse
+from . import _sqlite
 from ._invocation import Invocation
 
 if TYPE_CHECKING:
@@ -43,10 +47,14 @@ NOT_COMMITTED = (
     "The transaction that enqueued this task has not committed within a day: the database {alias!r} has no marker for it. "
     "If it still commits, retry the task."
 )
-SQLITE_IS_LOCKED = (
-    "An enqueue inside a transaction writes a marker, and SQLite does not wait for its write lock after a read. "
-    "Add 'transaction_mode': 'IMMEDIATE' to the OPTIONS of DATABASES[{alias!r}], or enqueue outside atomic()."
-)
+TABLE = "wrs_client_marker"
+# A tenant has a table of its own if its search path omits the shared schema.
+OTHER_SCHEMAS = f"""
+SELECT relnamespace::regnamespace::text FROM pg_class
+WHERE relname = '{TABLE}' AND relkind = 'r' AND NOT pg_table_is_visible(oid)
+    AND has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(oid, %s)
+"""
+SCHEMAS_PER_QUERY = 50
 
 
 class MissingTable(ImproperlyConfigured):
@@ -67,6 +75,26 @@ def table(alias: str) -> Iterator[QuerySet[Marker]]:
             f"A task that is enqueued inside a transaction needs the table wrs_client_marker, which the database {alias!r} lacks. "
             f"Run `manage.py migrate wrs_client --database {alias}`."
         ) from error
+
+
+def other_schemas(alias: str, privilege: str) -> list[str]:
+    """The schemas with a table that this connection's search path hides. The names are ready for SQL with parameters."""
+    if connections[alias].vendor != "postgresql":
+        return []
+    with connections[alias].cursor() as cursor:
+        cursor.execute(OTHER_SCHEMAS, [privilege])
+        return [schema.replace("%", "%%") for (schema,) in cursor.fetchall()]
+
+
+@contextlib.contextmanager
+def in_schema(alias: str, schema: str) -> Iterator[None]:
+    """Directs the queries of `table` to another schema. django-tenants and poolers would undo a change of the search path."""
+
+    def qualify(execute: Callable[..., Any], sql: str, *arguments: Any) -> Any:
+        return execute(sql.replace(f'"{TABLE}"', f'{schema}."{TABLE}"'), *arguments)
+
+    with connections[alias].execute_wrapper(qualify):
+        yield
 
 
 def sqlstate(error: BaseException) -> str:
@@ -106,6 +134,8 @@ class NewMarkers:
     fields: dict[str, object]
     key: str = field(default_factory=lambda: get_random_string(KEY_LENGTH))
     aliases: list[str] = field(default_factory=list)
+    deferred: set[str] = field(default_factory=set)
+    """The aliases whose marker `insert_deferred` inserts."""
 
     @property
     def nonce(self) -> str:
@@ -113,20 +143,25 @@ class NewMarkers:
 
     def set_task(self, relay: Relay, channel: str, cursor: str) -> None:
         """Records where wrs has stored the task, so that a worker can find out when it has ended."""
+        if self.aliases:
+            queue_id = _cached_queue_id(relay, channel, cursor.partition("-")[0])
+            self.fields |= {"queue_id": queue_id, "cursor": cursor}
         for alias in self.aliases:
-            if not connections[alias].needs_rollback:
-                queue_id = _cached_queue_id(relay, channel, cursor.partition("-")[0])
-                self._update(alias, queue_id=queue_id, cursor=cursor)
+            if alias not in self.deferred and not connections[alias].needs_rollback:
+                self._update(alias)
 
-    def _update(self, alias: str, **changes: str) -> None:
-        marker_id = _marker_id(self.key, alias)
+    def row(self, alias: str) -> dict[str, object]:
+        return {"id": _marker_id(self.key, alias)} | self.fields
+
+    def _update(self, alias: str) -> None:
+        changed = ["queue_id", "cursor"]
         with table(alias) as rows:
             if connections[alias].features.supports_update_conflicts_with_target:
                 # Under PostgreSQL's SERIALIZABLE, the search of an UPDATE conflicts with other transactions' markers.
-                marker = rows.model(id=marker_id, **self.fields, **changes)
-                rows.bulk_create([marker], update_conflicts=True, update_fields=list(changes), unique_fields=["id"])
+                marker = rows.model(**self.row(alias))
+                rows.bulk_create([marker], update_conflicts=True, update_fields=changed, unique_fields=["id"])
             else:
-                rows.filter(id=marker_id).update(**changes)
+                rows.filter(id=_marker_id(self.key, alias)).update(**{name: self.fields[name] for name in changed})
 
 
 def load_queue_id(relay: Relay, channel: str) -> str:
@@ -147,12 +182,19 @@ def insert(transactions: list[Any], backend: str, queue: str, now: int) -> Itera
         for connection in transactions:
             alias = connection.alias
             try:
-                # A transaction that must roll back allows no query. Its task still needs the marker, and never gets it.
-                if not connection.needs_rollback:
-                    savepoints.push(_insert_after_savepoint(alias, id=_marker_id(new.key, alias), **new.fields))
+                if connection.needs_rollback:
+                    # Such a transaction allows no query. Its task still needs the marker, and never gets it.
+                    pass
+                # Without autocommit, SQLite can commit without a call that the backend sees.
+                elif connection.vendor == "sqlite" and connection.commit_on_exit:
+                    if _sqlite.is_read_only(connection):
+                        continue
+                    with table(alias):
+                        _sqlite.check_table(connection, TABLE)
+                    new.deferred.add(alias)
+                else:
+                    savepoints.push(_insert_after_savepoint(alias, **new.row(alias)))
             except DatabaseError as error:
-                if error.args[:1] == ("database is locked",) and not getattr(connection, "transaction_mode", None):
-                    error.add_note(SQLITE_IS_LOCKED.format(alias=alias))
                 # A read-only transaction, as on a replica, has nothing to commit.
                 if not is_read_only(error):
                     raise
@@ -168,6 +210,12 @@ def _insert_after_savepoint(alias: str, **fields: object) -> contextlib.ExitStac
         # Unlike `create`, this sends no signal, whose receiver could enqueue another task.
         rows.bulk_create([rows.model(**fields)])
         return savepoint.pop_all()
+
+
+def insert_deferred(connection: Any, markers: list[NewMarkers]) -> None:
+    if rows := [each.row(connection.alias) for each in markers if connection.alias in each.deferred]:
+        with table(connection.alias):
+            _sqlite.insert(connection, TABLE, rows)
 
 
 def waiver_name(nonce: str) -> str:
@@ -199,7 +247,7 @@ def require_commit(relay: Relay, invocation: Invocation, cursor: str | None) -> 
         return
     age = time.time() - (invocation.enqueued_at or 0) / 1000
     if age < TRANSACTION_SECONDS_MAX:
-        text = "Task %s waits, because the database %r has no marker for it. Its transaction has not committed, or has used another schema."
+        text = "Task %s waits, because the database %r has no marker for it. Its transaction has not committed."
         log.warning(text, cursor, alias)
         raise Release(min(max(age / 4, RELEASE_SECONDS_MIN), RELEASE_SECONDS_MAX))
     reason = NOT_COMMITTED.format(alias=alias)
@@ -224,9 +272,26 @@ def _has_marker(key: str, alias: str) -> bool:
     connection = connections[alias]
     was_closed, was_checked = connection.connection is None, connection.health_check_done
     try:
-        with table(alias) as rows:
-            return rows.filter(id=_marker_id(key, alias)).exists()
+        return _find_marker(_marker_id(key, alias), alias)
     finally:
         connection.health_check_done = was_checked
         if was_closed:
             connection.close()
+
+
+def _find_marker(marker_id: str, alias: str) -> bool:
+    """The task does not name its schema, so it still runs after that was renamed."""
+    try:
+        with table(alias) as rows:
+            if rows.filter(id=marker_id).exists():
+                return True
+    except MissingTable:
+        if connections[alias].in_atomic_block or not other_schemas(alias, "SELECT"):
+            raise
+    for schemas in itertools.batched(other_schemas(alias, "SELECT"), SCHEMAS_PER_QUERY, strict=False):
+        with connections[alias].cursor() as cursor:
+            selects = (f"SELECT 1 FROM {schema}.{TABLE} WHERE id = %(id)s" for schema in schemas)
+            cursor.execute(" UNION ALL ".join(selects), {"id": marker_id})
+            if cursor.fetchone():
+                return True
+    return False

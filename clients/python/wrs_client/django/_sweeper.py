@@ -52,6 +52,13 @@ def sweep(backend: Backend, alias: str, stop: threading.Event) -> None:
     if database["ENGINE"] == "django.db.backends.dummy" or database["TEST"]["MIRROR"]:
         return
     connections[alias].set_autocommit(True)
+    _sweep_table(backend, alias, stop)
+    for schema in _markers.other_schemas(alias, "DELETE"):
+        with _markers.in_schema(alias, schema):
+            _sweep_table(backend, alias, stop)
+
+
+def _sweep_table(backend: Backend, alias: str, stop: threading.Event) -> None:
     try:
         with _markers.table(alias) as rows:
             # The markers of an entry that was removed from TASKS have no worker of their own.

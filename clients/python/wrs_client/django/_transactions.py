@@ -20,7 +20,7 @@ from .._errors import RelayError
 from .._http import channel_path, log
 from .._io_blocking import run
 from .._responses import ForeignResponse
-from ._markers import sqlstate, waive, waiver_name
+from ._markers import NewMarkers, insert_deferred, sqlstate, waive, waiver_name
 
 # A task whose start has failed is this late.
 HOLD_SECONDS = 15 * 60
@@ -39,7 +39,7 @@ class PendingTask:
     relay: Relay
     channel: str
     cursor: str
-    nonce: str
+    markers: NewMarkers
     run_after: int | None
     is_held: bool
     """Whether the task waits for the commit."""
@@ -99,7 +99,17 @@ class _Observer:
         roll_back(sid)
         self._cancel_after(self._savepoints.get(sid, 0), is_cleanup=sid in (self._test_savepoints or ()))
 
+    def insert_markers(self) -> None:
+        insert_deferred(self._connection, [task.markers for task in self.tasks.values() if self in task.uncommitted])
+
     def _commit(self, commit: Callable[[], None]) -> None:
+        try:
+            if not self._connection.in_atomic_block:
+                self.insert_markers()
+        except BaseException:
+            # `atomic` rolls back only after a database's error. After any other, it would commit without the markers.
+            self._connection.rollback()
+            raise
         try:
             commit()
         except BaseException as error:
@@ -218,28 +228,27 @@ def settle_with(transactions: list[Any], result_id: str, task: PendingTask) -> N
             break
 
 
-def _pending_tasks() -> Iterator[dict[str, PendingTask]]:
-    opened = connections.all(initialized_only=True)
-    return (each._wrs_observer.tasks for each in opened if hasattr(each, "_wrs_observer"))
+def _observers() -> Iterator[_Observer]:
+    opened: Iterable[Any] = connections.all(initialized_only=True)
+    return (each._wrs_observer for each in opened if hasattr(each, "_wrs_observer"))
 
 
 def start_if_awaited(result_id: str) -> None:
     """Otherwise the task and its caller would wait for each other."""
-    for tasks in _pending_tasks():
-        if (task := tasks.get(result_id)) and task.is_held:
+    for observer in _observers():
+        if (task := observer.tasks.get(result_id)) and task.is_held:
             task.first_polled_at = task.first_polled_at or time.monotonic()
             if task.can_start and time.monotonic() - task.first_polled_at >= POLL_SECONDS:
-                waive(task.relay, task.nonce)
+                waive(task.relay, task.markers.nonce)
                 task.is_waived = True
                 _end_hold(task)
-                if any(each.vendor == "sqlite" for each in open_transactions()):
-                    text = "Task %s cannot write to SQLite while its own transaction polls it. If it writes, enqueue and poll it outside atomic()."
-                    log.warning(text, task.cursor)
 
 
 def start_held_tasks() -> None:
-    for tasks in _pending_tasks():
-        for task in tasks.values():
+    """Lets the tasks run in this thread, which sees their markers before the commit."""
+    for observer in _observers():
+        observer.insert_markers()
+        for task in observer.tasks.values():
             if task.can_start:
                 _end_hold(task)
 
@@ -251,7 +260,7 @@ def _end_hold(task: PendingTask) -> None:
 
 def _end_waiver(task: PendingTask) -> None:
     if task.is_waived:
-        task.relay.delete_channel(waiver_name(task.nonce))
+        task.relay.delete_channel(waiver_name(task.markers.nonce))
 
 
 def _start(tasks: list[PendingTask]) -> None:

@@ -14,7 +14,7 @@ class CreateModelEverywhere(migrations.CreateModel):
     """Any database can have an open transaction, so routers do not apply. Django treats its table of migrations in the same way."""
 
     def allow_migrate_model(self, connection_alias: Any, model: object) -> bool:
-        """A tenant's schema must not hide the shared table on its search path, because workers read only that one."""
+        """A tenant uses the shared table if that is on its search path, because workers look there first."""
         connection = connections[connection_alias]
         if connection.vendor != "postgresql":
             return True
