@@ -192,11 +192,15 @@ impl Batches {
             return debug_assert!(false, "a request has outlived its batch");
         };
         *open -= receipts.len();
+        let has_task = batch.has_pairs_to_start();
         for PartReceipt { index, result } in receipts {
             match pairs.get(index) {
                 Some(pair) => batch.on_part_result(io, *pair, result),
                 None => debug_assert!(false, "the multicast has no part {index}"),
             }
+        }
+        if !has_task && batch.has_pairs_to_start() {
+            spawn(io, key);
         }
         if *open == 0 {
             self.requests.remove(&request);

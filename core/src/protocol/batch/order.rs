@@ -54,7 +54,8 @@ impl Line {
 pub(super) struct GroupOrder {
     lines: Vec<Line>,
     by_channel: BTreeMap<ChannelRef, usize>,
-    by_pair: BTreeMap<usize, usize>,
+    /// The line of each pair that was admitted.
+    by_pair: Vec<Option<usize>>,
     /// The lines whose waiting pairs may be able to start.
     released: VecDeque<usize>,
     is_strict: bool,
@@ -63,7 +64,7 @@ pub(super) struct GroupOrder {
 impl GroupOrder {
     /// Returns `None` for a pair whose channel is invalid. It fails without having been admitted.
     fn line(&mut self, pair: usize) -> Option<&mut Line> {
-        self.lines.get_mut(*self.by_pair.get(&pair)?)
+        self.lines.get_mut((*self.by_pair.get(pair)?)?)
     }
 
     pub(super) fn strict() -> Self {
@@ -85,7 +86,10 @@ impl GroupOrder {
     pub(super) fn admit(&mut self, pair: usize, channel: ChannelRef, group: Option<&Group>) -> bool {
         let number = *self.by_channel.entry(channel).or_insert(self.lines.len());
         self.lines.resize_with(self.by_channel.len(), || Line { is_strict: self.is_strict, ..Line::default() });
-        self.by_pair.insert(pair, number);
+        self.by_pair.resize(self.by_pair.len().max(pair + 1), None);
+        if let Some(slot) = self.by_pair.get_mut(pair) {
+            *slot = Some(number);
+        }
         let Some(line) = self.line(pair).filter(|line| !line.waiting.is_empty() || !line.is_free(group)) else {
             return true;
         };
@@ -159,7 +163,7 @@ impl GroupOrder {
         line.busy.clear();
         line.is_joined = false;
         let has_waiting = !line.waiting.is_empty();
-        self.released.extend(self.by_pair.get(&first).filter(|_| has_waiting));
+        self.released.extend(self.by_pair.get(first).copied().flatten().filter(|_| has_waiting));
         has_waiting
     }
 

@@ -217,6 +217,8 @@ impl Batch {
             }
             failure = order.failure(index, entry.message.options.group());
         }
+        // In a strict order, the pairs that have waited share an append instead.
+        let gathered = Some(gathered).filter(|_| !self.is_single() && (released.is_none() || !self.client.is_own()));
         let result = match failure.map_or(target, Err).and_then(|target| self.start(io, index, target, gathered)) {
             Ok(Started::Sent(publisher, append)) => {
                 if let Some(order) = self.order.as_mut().filter(|order| order.is_strict() || append.has_group) {
@@ -233,6 +235,9 @@ impl Batch {
                 return Some((work, Some(Awaited::Receipt(tag, append))));
             }
             Ok(Started::Gathered(channel)) => {
+                if let Some(order) = self.order.as_mut().filter(|order| order.is_strict()) {
+                    order.on_sent(index, std::iter::empty(), false);
+                }
                 *self.states.get_mut(index)? = State::Joined;
                 return Some((work + delivery_work(io, channel), None));
             }
@@ -267,13 +272,13 @@ impl Batch {
         None
     }
 
-    /// Checks a pair and publishes it.
+    /// Checks a pair and publishes it, if possible as a part of `gathered`.
     fn start(
         &mut self,
         io: &mut Io,
         index: usize,
         target: ChannelRef,
-        gathered: &mut Gathered,
+        gathered: Option<&mut Gathered>,
     ) -> Result<Started, Problem> {
         let (_, entry) = self.request.pair(index).ok_or_else(Problem::no_channel)?;
         let (Client { conn, from, principal }, catalogue) = (&self.client, io.broker.catalogue());
@@ -303,7 +308,9 @@ impl Batch {
             }
             Access::Create(name) => return Ok(Started::Absent(name)),
         };
-        if !self.is_single() && !self.client.is_own() && io.broker.accepts_multicast(&mut io.cx, grant.channel()) {
+        if let Some(gathered) = gathered
+            && io.broker.accepts_multicast(&mut io.cx, grant.channel())
+        {
             let entry_index = self.request.pairs.get(index).map_or(0, |pair| pair.entry);
             gathered.add(io, index, (&grant, *from), Message { index: entry_index, message, has_strict_keys })?;
             return Ok(Started::Gathered(grant.channel()));
@@ -361,6 +368,9 @@ impl Batch {
     pub(super) fn on_part_result(&mut self, io: &mut Io, pair: usize, result: Result<(Cursor, u64), PublishError>) {
         let receipt = result.map(|(cursor, clients)| Receipt { cursor: Some(cursor), clients, ..NOBODY });
         self.settle(io, pair, receipt.map_err(Problem::from));
+        if let Some(order) = self.order.as_mut().filter(|order| order.is_strict()) {
+            order.on_result(pair);
+        }
     }
 
     fn split(&mut self, io: &mut Io, append: &Append) {

@@ -57,6 +57,19 @@ fn any_failure_ends_its_channel_and_no_other() {
 }
 
 #[test]
+fn a_history_keeps_its_order_when_only_its_first_message_is_multicast() {
+    let mut app = start();
+    publish(&mut app, &[message("log:a", "0"), message("log:b", "0")]);
+    let delayed = json!({"channels": ["log:b"], "data": "x", "delay": "1s"});
+    let mut messages = ["1", "2", "3"].map(|data| [message("log:a", data), message("log:b", data)]).concat();
+    messages.insert(3, delayed);
+    let results = publish(&mut app, &messages);
+    assert_eq!(statuses(&results), [200, 200, 200, 409, 424, 200, 424]);
+    let positions = [0, 2, 5].map(|index| results[index]["cursor"].as_str().unwrap().rsplit_once('-').unwrap().1);
+    assert_eq!(positions, ["2", "3", "4"]);
+}
+
+#[test]
 fn a_repeated_batch_adds_only_its_new_messages_in_order() {
     let mut app = start();
     let mut socket = app.socket("/channels/room:a/connect", &app.jwt("ada", &json!({})));
