@@ -143,6 +143,35 @@ def test_a_delete_that_keeps_failing_is_logged_once_and_repeats_nothing(stack: E
     assert node.stored("log:1") == texts
 
 
+@pytest.mark.parametrize("statement", ["SELECT FROM wrs_outbox WHERE {} FOR SHARE", "UPDATE wrs_outbox SET data = data WHERE {}"], ids=["lock", "update"])
+def test_a_locked_row_holds_up_only_its_channel_and_repeats_nothing(stack: ExitStack, binary: str, db: Database, tmp_path: pathlib.Path, statement: str) -> None:
+    # The locked rows are published, have to wait, are refused, and are retried. The last holder of the lease has claimed them all.
+    db.insert("log:published", "before", "locked", *(later := [str(number) for number in range(1000)]))
+    db.insert("log2:waiting", "locked", "after")
+    db.insert("log:refused", "locked", name="not a name")
+    db.query("INSERT INTO wrs_outbox (channel, data, lane) VALUES ('log:retried', 'locked', 'error'), ('log:left', 'locked', 'wait log:left')")
+    db.insert("log:left", "after")
+    db.query("INSERT INTO wrs_outbox_lease (holder, expires, claimed, first_lane, first_id, last_lane, last_id) VALUES ('', now(), now(), '', 1, '', 2000)")
+    locker = stack.enter_context(db.connect())
+    locker.execute(statement.format("data = 'locked'"))
+    wrs = Deployment(stack, binary, tmp_path, WRS_OUTBOX=db.url())
+    [node] = wrs.nodes
+    node.server.logged("outbox-rows-waiting")
+    db.insert("log:other", "passes")
+    db.wait_for("SELECT data FROM wrs_outbox WHERE channel = 'log:other' OR data = 'before'", [])
+    node.wait_for_metrics(refused_rows=1)
+    assert (node.stored("log:other"), node.stored("log:published")[:2]) == (["passes"], ["before", "locked"])
+
+    locker.commit()
+    wrs.add_history_namespace("log2")
+    db.wait_for("SELECT channel FROM wrs_outbox WHERE error IS NOT NULL OR channel <> 'log:refused'", ["log:refused"])
+    expected = {"log:published": ["before", "locked", *later], "log2:waiting": ["locked", "after"], "log:retried": ["locked"], "log:left": ["locked", "after"]}
+    assert {channel: node.stored(channel) for channel in expected} == expected
+    # A history would hide a repetition, but this counter does not.
+    node.wait_for_metrics(published_total=1 + sum(map(len, expected.values())))
+    assert not node.events("outbox-unavailable")
+
+
 @pytest.mark.nightly
 def test_a_row_whose_key_is_forgotten_is_repeated_and_logged(stack: ExitStack, binary: str, db: Database, tmp_path: pathlib.Path) -> None:
     db.prepare_holding()

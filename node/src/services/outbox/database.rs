@@ -17,13 +17,15 @@ use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 use wrs_core::host::OutboxMetrics;
 
 use super::round::Move;
-use super::row::{CHANNEL_BYTES_MAX, NEW, OPTIONS_BYTES_MAX, Position, REFUSED, Row, RowRef, WAIT};
+use super::row::{CHANNEL_BYTES_MAX, NEW, OPTIONS_BYTES_MAX, Position, REFUSED, Row, WAIT};
 use super::url::Server;
 
 /// How long a lease lasts after its renewal, by the database's clock.
 pub(super) const LEASE: Duration = Duration::from_secs(6);
 /// A read ends with the row that takes its data beyond this size.
 pub(super) const READ_BYTES: usize = 1 << 20;
+/// Rows with at most this much data are read without adding up their sizes, which would double the cost of the read.
+const SMALL_BYTES: usize = 2 << 10;
 /// The most rows that a survey counts.
 const SURVEY_ROWS_MAX: usize = 1_000_000;
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -72,8 +74,22 @@ pub(super) fn literal(text: &str) -> String {
     format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''").replace('\0', ""))
 }
 
+/// A function that returns a row for each text.
+fn texts(texts: &BTreeSet<String>) -> String {
+    format!("json_array_elements_text({})", literal(&json!(texts).to_string()))
+}
+
 fn position((lane, id): &Position) -> String {
     format!("({}, {id})", literal(lane))
+}
+
+/// The condition for those of the selected rows that no other transaction locks.
+fn unlocked(table: &str, condition: &str) -> String {
+    format!("ctid = ANY(ARRAY(SELECT ctid FROM {table} WHERE {condition} FOR UPDATE SKIP LOCKED))")
+}
+
+fn rows_of(messages: Vec<SimpleQueryMessage>) -> impl Iterator<Item = SimpleQueryRow> {
+    messages.into_iter().filter_map(|message| if let SimpleQueryMessage::Row(row) = message { Some(row) } else { None })
 }
 
 fn field<T: FromStr>(row: &SimpleQueryRow, index: usize) -> Option<T> {
@@ -83,6 +99,19 @@ fn field<T: FromStr>(row: &SimpleQueryRow, index: usize) -> Option<T> {
 /// A negative age, after a change of the database's clock, counts as 0.
 fn age(row: &SimpleQueryRow, index: usize) -> Option<Duration> {
     field(row, index).map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or_default())
+}
+
+fn read_row(row: &SimpleQueryRow) -> Option<Row> {
+    Some(Row {
+        key: field(row, 0)?,
+        lane: field(row, 1)?,
+        id: field(row, 2)?,
+        channel: field(row, 3)?,
+        data: field(row, 4),
+        options: field(row, 5),
+        age: age(row, 6).unwrap_or_default(),
+        sent: age(row, 7),
+    })
 }
 
 fn read_counts(row: &SimpleQueryRow, metrics: &mut OutboxMetrics) {
@@ -140,15 +169,12 @@ impl Database {
         database.call(&statements).await.map(|_| database)
     }
 
-    async fn call(&self, statements: &str) -> Result<Vec<SimpleQueryRow>, String> {
-        self.send(&format!("{FOR_ALL} {USE_INDEX} {statements}")).await
+    async fn send(&self, statements: &str) -> Result<Vec<SimpleQueryMessage>, String> {
+        within(self.client.simple_query(&format!("{FOR_ALL} {USE_INDEX} {statements}"))).await
     }
 
-    async fn send(&self, statements: &str) -> Result<Vec<SimpleQueryRow>, String> {
-        let messages = within(self.client.simple_query(statements)).await?.into_iter();
-        Ok(messages
-            .filter_map(|message| if let SimpleQueryMessage::Row(row) = message { Some(row) } else { None })
-            .collect())
+    async fn call(&self, statements: &str) -> Result<Vec<SimpleQueryRow>, String> {
+        Ok(rows_of(self.send(statements).await?).collect())
     }
 
     fn may_take_lease(&self) -> String {
@@ -181,11 +207,9 @@ impl Database {
         let Some(taken) = self.call(&take).await?.pop() else { return Ok(false) };
         let end = |index| Some(position(&(field(&taken, index)?, field(&taken, index + 1)?)));
         if let Some((first, last)) = end(0).zip(end(2)) {
-            let mark = format!(
-                "UPDATE {rows} SET sent = greatest(inserted, (SELECT claimed FROM {lease}))
-                 WHERE (lane, id) >= {first} AND (lane, id) <= {last} AND sent IS NULL"
-            );
-            self.call(&mark).await?;
+            let claimed = unlocked(rows, &format!("(lane, id) >= {first} AND (lane, id) <= {last} AND sent IS NULL"));
+            let sent = format!("greatest(inserted, (SELECT claimed FROM {lease}))");
+            self.call(&format!("UPDATE {rows} SET sent = {sent} WHERE {claimed}")).await?;
         }
         Ok(true)
     }
@@ -223,87 +247,107 @@ impl Database {
     pub(super) async fn has_new_rows(&self, floor: i64) -> Result<bool, String> {
         let rows = &self.tables.rows;
         let probe = format!("{USE_INDEX} SELECT id FROM {rows} WHERE lane = '{NEW}' AND id >= {floor} LIMIT 1");
-        Ok(!self.send(&probe).await?.is_empty())
+        Ok(rows_of(within(self.client.simple_query(&probe)).await?).next().is_some())
     }
 
     /// Reads up to `count` rows from a position on: either new rows or waiting ones. Data beyond `bytes_max` is not even fetched from disk.
-    pub(super) async fn read(&self, from: &Position, count: usize, bytes_max: usize) -> Result<Vec<Row>, String> {
-        let (condition, order) = match from {
+    pub(super) async fn read(
+        &self,
+        (from, count): (Position, usize),
+        bytes_max: usize,
+        skipped: &BTreeSet<String>,
+    ) -> Result<Vec<Row>, String> {
+        let channel = format!("left(channel, {CHANNEL_BYTES_MAX} + 1)");
+        let (mut condition, order) = match &from {
             (lane, id) if lane == NEW => (format!("lane = '{NEW}' AND id >= {id}"), "id"),
-            _ => (format!("(lane, id) >= {}", position(from)), "lane, id"),
+            _ => (format!("(lane, id) >= {}", position(&from)), "lane, id"),
         };
-        let read = format!(
-            "SELECT place, key, lane, id, left(channel, {CHANNEL_BYTES_MAX} + 1), CASE WHEN size <= {bytes_max} THEN data END,
-                 left(options::text, {OPTIONS_BYTES_MAX} + 1),
-                 CASE WHEN options IS NOT NULL THEN date_part('epoch', now() - inserted) END, date_part('epoch', now() - sent)
-             FROM (SELECT *, sum(size) OVER (ORDER BY {order} ROWS UNBOUNDED PRECEDING) - size AS before
-                   FROM (SELECT ctid AS place, key, lane, id, channel, data, options, inserted, sent, octet_length(data) AS size
-                         FROM {} WHERE {condition} ORDER BY {order} LIMIT {count}) head) summed
-             WHERE before < {READ_BYTES} ORDER BY {order}",
-            self.tables.rows
-        );
-        let parse = |row: SimpleQueryRow| {
-            Some(Row {
-                at: RowRef { ctid: field(&row, 0)?, key: field(&row, 1)? },
-                lane: field(&row, 2)?,
-                id: field(&row, 3)?,
-                channel: field(&row, 4)?,
-                data: field(&row, 5),
-                options: field(&row, 6),
-                age: age(&row, 7).unwrap_or_default(),
-                sent: age(&row, 8),
-            })
+        if !skipped.is_empty() {
+            condition += &format!(" AND {channel} NOT IN (SELECT {})", texts(skipped));
+        }
+        let select = async |source: &str, bytes_max: usize| {
+            let read = format!(
+                "SELECT key, lane, id, {channel}, CASE WHEN octet_length(data) <= {bytes_max} THEN data END,
+                     left(options::text, {OPTIONS_BYTES_MAX} + 1),
+                     CASE WHEN options IS NOT NULL THEN date_part('epoch', now() - inserted) END, date_part('epoch', now() - sent)
+                 FROM {source}"
+            );
+            let rows: Option<Vec<Row>> = rows_of(self.send(&read).await?).map(|row| read_row(&row)).collect();
+            rows.ok_or_else(|| "the table differs from that of \"wrs outbox schema\"".to_owned())
         };
-        let rows: Option<Vec<Row>> = self.call(&read).await?.into_iter().map(parse).collect();
-        rows.ok_or_else(|| "the table differs from that of \"wrs outbox schema\"".to_owned())
+        let head = format!("{} WHERE {condition} ORDER BY {order} LIMIT {count}", self.tables.rows);
+        let rows = select(&head, SMALL_BYTES).await?;
+        if rows.iter().all(|row| row.data.is_some()) {
+            return Ok(rows);
+        }
+        let before =
+            format!("sum(octet_length(data)) OVER (ORDER BY {order} ROWS UNBOUNDED PRECEDING) - octet_length(data)");
+        let summed = format!("(SELECT *, {before} AS before FROM (SELECT * FROM {head}) head) summed");
+        select(&format!("{summed} WHERE before < {READ_BYTES} ORDER BY {order}"), bytes_max).await
     }
 
     /// Returns those lanes that have rows. It looks at their ends, because deleted rows gather at their starts.
     pub(super) async fn occupied(&self, lanes: &BTreeSet<String>) -> Result<BTreeSet<String>, String> {
         let find = format!(
-            "SELECT name FROM json_array_elements_text({}) names (name),
-                 LATERAL (SELECT FROM {} WHERE lane = name ORDER BY id DESC LIMIT 1) found",
-            literal(&json!(lanes).to_string()),
+            "SELECT name FROM {} names (name), LATERAL (SELECT FROM {} WHERE lane = name ORDER BY id DESC LIMIT 1) found",
+            texts(lanes),
             self.tables.rows
         );
         Ok(self.call(&find).await?.iter().filter_map(|row| field(row, 0)).collect())
     }
 
-    /// Deletes the published rows, which needs no lease, and moves others, which does.
-    pub(super) async fn settle(&self, published: &[RowRef], moves: &[Move]) -> Result<(), String> {
-        let (Tables { rows, lease }, mut statements) = (&self.tables, String::new());
-        if !published.is_empty() {
-            let places = published.iter().map(|row| row.ctid.as_str()).collect::<Vec<_>>().join("\",\"");
-            let keys = published.iter().map(|row| row.key.as_str()).collect::<Vec<_>>().join(",");
-            let (places, keys) = (literal(&format!("{{\"{places}\"}}")), literal(&format!("{{{keys}}}")));
-            statements += &format!("DELETE FROM {rows} WHERE ctid = ANY({places}) AND key = ANY({keys});");
+    /// Deletes published rows of one lane cheaply, and returns whether those were all. A row that was ever locked has an `xmax`.
+    async fn delete_all(&self, published: &[Row]) -> Result<bool, String> {
+        let Some(Row { lane, id, .. }) = published.first() else { return Ok(true) };
+        let (first, last) =
+            published.iter().fold((*id, *id), |(first, last), row| (row.id.min(first), row.id.max(last)));
+        let keys = published.iter().map(|row| row.key.as_str()).collect::<Vec<_>>().join(",");
+        let delete = format!(
+            "DELETE FROM {} WHERE lane = {} AND id BETWEEN {first} AND {last} AND xmax = 0 AND key = ANY({})",
+            self.tables.rows,
+            literal(lane),
+            literal(&format!("{{{keys}}}"))
+        );
+        let result = self.send(&delete).await?.pop();
+        Ok(matches!(result, Some(SimpleQueryMessage::CommandComplete(count)) if count == published.len() as u64))
+    }
+
+    /// Deletes the published rows, which needs no lease, and moves others, which does. Returns the ids of the rows that another
+    /// transaction locks. No row of their channels moves, because it could then overtake them.
+    pub(super) async fn settle(&self, published: &[Row], moves: &[Move]) -> Result<BTreeSet<i64>, String> {
+        let published = if self.delete_all(published).await? { &[] } else { published };
+        let moves = moves.iter().map(|moved| (&moved.row, Some(&moved.lane), moved.error.as_ref(), moved.is_uncertain));
+        let changes = published.iter().map(|row| (row, None, None, false)).chain(moves).map(|(row, to, error, is_uncertain)| {
+            json!({"lane": row.lane, "id": row.id, "key": row.key, "channel": row.channel, "target": to, "error": error, "uncertain": is_uncertain})
+        });
+        let (changes, Tables { rows, lease }) = (Vec::from_iter(changes), &self.tables);
+        if changes.is_empty() {
+            return Ok(BTreeSet::new());
         }
-        if !moves.is_empty() {
-            let values = moves.iter().map(|Move { row, lane, error, is_uncertain, .. }| {
-                let error = error.as_deref().map_or("NULL".to_owned(), literal);
-                format!(
-                    "({}::tid, {}::uuid, {}, {error}, {is_uncertain})",
-                    literal(&row.ctid),
-                    literal(&row.key),
-                    literal(lane)
-                )
-            });
-            statements += &format!(
-                "UPDATE {rows} r SET lane = m.lane, error = m.error, sent = coalesce(r.sent, CASE WHEN m.is_uncertain THEN now() END)
-                 FROM (VALUES {}) m (place, key, lane, error, is_uncertain)
-                 WHERE r.ctid = m.place AND r.key = m.key AND EXISTS (SELECT FROM {lease} WHERE holder = {} FOR SHARE)",
-                values.collect::<Vec<_>>().join(","),
-                self.holder
-            );
-        }
-        if statements.is_empty() { Ok(()) } else { self.call(&statements).await.map(drop) }
+        // `OFFSET 0` makes the planner look up each row, however small it thinks that the table is.
+        let settle = format!(
+            "WITH given AS MATERIALIZED (
+                 SELECT g.*, place, NOT EXISTS (SELECT FROM {rows} WHERE ctid = place FOR UPDATE SKIP LOCKED) AS is_locked
+                 FROM json_to_recordset({}) g (lane text, id bigint, key uuid, channel text, target text, error text, uncertain boolean),
+                     LATERAL (SELECT ctid AS place FROM {rows} WHERE lane = g.lane AND id = g.id AND key = g.key OFFSET 0) found),
+             deleted AS (DELETE FROM {rows} WHERE ctid = ANY(ARRAY(SELECT place FROM given WHERE target IS NULL AND NOT is_locked))),
+             moved AS (
+                 UPDATE {rows} r SET lane = target, error = g.error, sent = coalesce(sent, CASE WHEN uncertain THEN now() END) FROM given g
+                 WHERE r.ctid = place AND target IS NOT NULL AND g.channel NOT IN (SELECT channel FROM given WHERE is_locked)
+                     AND EXISTS (SELECT FROM {lease} WHERE holder = {} FOR SHARE))
+             SELECT id FROM given WHERE is_locked",
+            literal(&json!(changes).to_string()),
+            self.holder
+        );
+        Ok(self.call(&settle).await?.iter().filter_map(|row| field(row, 0)).collect())
     }
 
     /// Makes the rows whose error was cleared new again, and counts the rows for all nodes. Returns the lowest id of a new row.
     pub(super) async fn survey(&self, metrics: &mut OutboxMetrics) -> Result<Option<i64>, String> {
         let (Tables { rows, lease }, holder) = (&self.tables, &self.holder);
+        let cleared = unlocked(rows, &format!("lane = '{REFUSED}' AND error IS NULL"));
         let survey = format!(
-            "SET LOCAL synchronous_commit = off; UPDATE {rows} SET lane = '{NEW}' WHERE lane = '{REFUSED}' AND error IS NULL;
+            "SET LOCAL synchronous_commit = off; UPDATE {rows} SET lane = '{NEW}' WHERE {cleared};
              WITH counted AS MATERIALIZED (
                  SELECT count(*) FILTER (WHERE lane <> '{REFUSED}') AS backlog, count(*) FILTER (WHERE lane > '{WAIT}') AS waiting,
                      count(*) FILTER (WHERE lane = '{REFUSED}') AS refused, min(id) FILTER (WHERE lane = '{NEW}') AS lowest,

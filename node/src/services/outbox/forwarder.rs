@@ -1,5 +1,6 @@
 //! The forwarder's loops: it connects, waits for the lease, and runs rounds while it has the lease.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,8 +15,8 @@ use wrs_core::unstable::event::Event;
 
 use super::database::{Database, LEASE, READ_BYTES, Tables};
 use super::publisher::Publisher;
-use super::round::{Note, Notes, Outcome, Round};
-use super::row::{NEW, Position, REFUSED, Row, RowRef};
+use super::round::{Move, Note, Notes, Outcome, Round};
+use super::row::{NEW, Position, REFUSED, Row};
 use super::scan::{ActiveLanes, Floor, Sweep};
 use super::url::Server;
 use super::{HOLDS_LEASE, IS_STOPPING, Node};
@@ -40,6 +41,8 @@ const OFFER_AFTER: Duration = Duration::from_secs(10);
 const OFFER_FOR: Duration = Duration::from_secs(4);
 /// The least time between two log events of one kind.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// Once it remembers this many locked rows or channels, the forwarder waits for their transactions.
+const LOCKED_MAX: usize = 10_000;
 
 type ToEvent = fn(Note) -> Event;
 
@@ -57,8 +60,10 @@ pub(super) struct Forwarder {
     rows_max: usize,
     body_bytes_max: usize,
     metrics: OutboxMetrics,
-    /// Published rows. They outlast a connection, so that an outage of the database repeats none, however long it is.
-    undeleted: Vec<RowRef>,
+    /// Published rows. They outlast a connection, so that neither an outage of the database nor a lock repeats one, however long it is.
+    undeleted: Vec<Row>,
+    /// The channels with a row that another transaction locks. Reads skip them.
+    blocked: BTreeSet<String>,
     /// When the current connection starts to count, if it does not yet.
     trial_end: Option<Instant>,
     notes: Notes,
@@ -105,7 +110,7 @@ impl<'a> Lease<'a> {
     fn on_outcome(&mut self, outcome: &Outcome) {
         let now = Instant::now();
         for moved in outcome.moves.iter().filter(|moved| moved.lane != REFUSED) {
-            self.sweep.on_held(&moved.lane, moved.id, now);
+            self.sweep.on_held(&moved.lane, moved.row.id, now);
             self.active.add(&moved.lane, now);
         }
         outcome.advanced.iter().for_each(|lane| self.active.add(lane, now));
@@ -162,10 +167,6 @@ impl<'a> Lease<'a> {
     }
 }
 
-fn position(row: &Row) -> Position {
-    (row.lane.clone(), row.id)
-}
-
 impl Forwarder {
     pub(super) fn new(config: &Config, node: Node) -> Self {
         let token = config.auth.as_ref().map(|auth| &auth.token).or(config.api_token.as_ref());
@@ -178,6 +179,7 @@ impl Forwarder {
             body_bytes_max: document_bytes_max(config.message_bytes_max),
             metrics: OutboxMetrics::default(),
             undeleted: Vec::new(),
+            blocked: BTreeSet::new(),
             trial_end: None,
             notes: Notes::default(),
             quiet_until: [Instant::now(); 4],
@@ -207,9 +209,8 @@ impl Forwarder {
 
     /// Takes the lease whenever it is free and the node is ready. Returns when the database fails.
     async fn stand_by(&mut self, database: &Database) -> Result<Infallible, String> {
-        database.settle(&self.undeleted, &[]).await?;
-        self.undeleted.clear();
         loop {
+            self.retry_undeleted(database).await?;
             let is_free = database.watch_lease(&mut self.metrics).await?;
             self.report();
             if is_free && !IS_STOPPING.load(Ordering::SeqCst) {
@@ -237,7 +238,7 @@ impl Forwarder {
         let (reason, result) = match end {
             End::Database(why) => ("the database is unavailable".to_owned(), Err(why)),
             End::Node(why) => {
-                let settled = lease.database.settle(&self.undeleted, &[]).await.inspect(|()| self.undeleted.clear());
+                let settled = self.retry_undeleted(lease.database).await;
                 (why, if settled.is_ok() { lease.database.release(lease.is_settled).await } else { settled })
             }
         };
@@ -256,6 +257,10 @@ impl Forwarder {
             if start >= tick {
                 lease.renew(true).await?;
                 lease.during(publisher.check_ready()).await?;
+                if !self.blocked.is_empty() {
+                    self.retry_undeleted(database).await.map_err(End::Database)?;
+                    lease.sweep.wake(start);
+                }
                 if start >= survey {
                     let counting = Instant::now();
                     let lowest = database.survey(&mut self.metrics).await.map_err(End::Database)?;
@@ -265,38 +270,50 @@ impl Forwarder {
                 self.report();
                 tick = Instant::now() + TICK;
             }
+            if self.undeleted.len().max(self.blocked.len()) >= LOCKED_MAX {
+                sleep_until(tick.into()).await;
+                continue;
+            }
             if start >= poll {
                 let (start, floor) = (Instant::now(), lease.floor.get());
                 let mut rows = Vec::new();
                 if !is_idle || database.has_new_rows(floor).await.map_err(End::Database)? {
-                    rows = self.read(database, (NEW.to_owned(), floor), self.rows_max).await?;
+                    rows = self.read(database, ((NEW.to_owned(), floor), self.rows_max)).await?;
                 }
-                lease.floor.on_read(rows.first().zip(rows.last()).map(|(first, last)| (first.id, last.id)));
                 let bytes: usize = rows.iter().map(|row| row.data.as_ref().map_or(READ_BYTES, String::len)).sum();
                 let is_full = rows.len() == self.rows_max || bytes >= READ_BYTES;
                 let pause = (start.elapsed() * POLL_FACTOR).clamp(POLL, POLL_MAX);
                 (is_idle, poll) = (rows.is_empty(), if is_full { start } else { start + pause });
+                // The floor must not pass the rows that a read has skipped, or that a round has had to leave.
+                let ids = Vec::from_iter(rows.iter().map(|row| row.id));
+                if self.blocked.is_empty() {
+                    lease.floor.on_read(ids.first().copied().zip(ids.last().copied()));
+                }
                 let outcome = self.run_round(lease, publisher, rows).await?;
                 lease.on_outcome(&outcome);
+                if self.blocked.is_empty() {
+                    lease.floor.on_removed(&ids);
+                }
             }
             let start = Instant::now();
-            if let Some((from, count)) = lease.sweep.next_read(start) {
-                let rows = self.read(database, from, count.min(self.rows_max)).await?;
-                if rows.is_empty() {
-                    lease.sweep.on_end(Instant::now());
-                } else {
-                    let (last, count) = (rows.last().map(position).unwrap_or_default(), rows.len());
+            if let Some(next) = lease.sweep.next_read(start) {
+                let rows = self.read(database, next).await?;
+                if let Some((last, count)) = rows.last().map(|last| (last.position(), rows.len())) {
+                    let blocked = self.blocked.len();
                     let outcome = self.run_round(lease, publisher, rows).await?;
-                    lease.sweep.on_round(last, count, outcome.stuck);
+                    // A lock may have kept rows in the lane, so the sweep must not continue behind them.
+                    lease.sweep.on_round(last, count, outcome.stuck.max(usize::from(self.blocked.len() > blocked)));
                     lease.on_outcome(&outcome);
                     if outcome.is_slow {
                         lease.sweep.shorten();
                     }
                     lease.sweep.pace(!outcome.advanced.is_empty(), start, Instant::now());
+                } else {
+                    lease.sweep.on_end(Instant::now());
                 }
             }
             if let Some((from, count)) = lease.active.next_read(Instant::now()) {
-                let mut rows = self.read(database, from.clone(), count.min(self.rows_max)).await?;
+                let mut rows = self.read(database, (from.clone(), count)).await?;
                 rows.retain(|row| row.lane == from.0);
                 let outcome = self.run_round(lease, publisher, rows).await?;
                 lease.on_outcome(&outcome);
@@ -308,13 +325,33 @@ impl Forwarder {
         Err(End::Node("the node is stopping".to_owned()))
     }
 
-    async fn read(&self, database: &Database, from: Position, count: usize) -> Result<Vec<Row>, End> {
-        database.read(&from, count, self.body_bytes_max).await.map_err(End::Database)
+    async fn read(&self, database: &Database, (from, count): (Position, usize)) -> Result<Vec<Row>, End> {
+        database.read((from, count.min(self.rows_max)), self.body_bytes_max, &self.blocked).await.map_err(End::Database)
+    }
+
+    /// Deletes the published rows from the index `first` on, and moves others. Blocks the channels of those that are locked.
+    async fn settle(&mut self, database: &Database, first: usize, moves: &[Move]) -> Result<(), String> {
+        let published = self.undeleted.get(first..).unwrap_or_default();
+        let locked = database.settle(published, moves).await?;
+        for row in published.iter().chain(moves.iter().map(|moved| &moved.row)).filter(|row| locked.contains(&row.id)) {
+            if self.metrics.is_forwarding {
+                self.notes.waiting.add(row, "Another transaction locks the row.");
+            }
+            self.blocked.insert(row.channel.clone());
+        }
+        self.undeleted.extract_if(first.., |row| !locked.contains(&row.id)).for_each(drop);
+        Ok(())
+    }
+
+    /// Afterwards, only the channels of the published rows that are still locked are blocked.
+    async fn retry_undeleted(&mut self, database: &Database) -> Result<(), String> {
+        self.blocked.clear();
+        self.settle(database, 0, &[]).await
     }
 
     /// Publishes rows and stores the outcome.
     async fn run_round(&mut self, lease: &mut Lease<'_>, node: &mut Publisher, rows: Vec<Row>) -> Result<Outcome, End> {
-        let Some((first, last)) = rows.first().map(position).zip(rows.last().map(position)) else {
+        let Some((first, last)) = rows.first().map(Row::position).zip(rows.last().map(Row::position)) else {
             return Ok(Outcome::default());
         };
         let (database, read) = (lease.database, Instant::now());
@@ -334,10 +371,10 @@ impl Forwarder {
         let sent = lease.during(sent).await;
         let mut outcome = round.finish();
         self.metrics.published += outcome.published.len() as u64;
-        self.undeleted = std::mem::take(&mut outcome.published);
+        let earlier = self.undeleted.len();
+        self.undeleted.append(&mut outcome.published);
         sent?;
-        database.settle(&self.undeleted, &outcome.moves).await.map_err(End::Database)?;
-        self.undeleted.clear();
+        self.settle(database, earlier, &outcome.moves).await.map_err(End::Database)?;
         lease.is_settled = true;
         Ok(outcome)
     }

@@ -39,20 +39,20 @@ impl Publisher {
 
     /// Returns why the node should not forward, if so.
     pub(super) async fn check_ready(&mut self) -> Result<(), String> {
-        match self.request("GET /readyz", "").await? {
+        match self.request("GET /readyz", b"").await? {
             (200, _) => Ok(()),
             _ => Err("the node is not ready".to_owned()),
         }
     }
 
     /// Returns the status and the body of the response.
-    pub(super) async fn request(&mut self, line: &str, body: &str) -> Result<(u16, Vec<u8>), String> {
-        let request = format!(
-            "{line} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {}\r\nContent-Length: {}\r\n\r\n{body}",
+    pub(super) async fn request(&mut self, line: &str, body: &[u8]) -> Result<(u16, Vec<u8>), String> {
+        let head = format!(
+            "{line} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {}\r\nContent-Length: {}\r\n\r\n",
             String::from_utf8_lossy(self.token.expose()),
             body.len()
         );
-        match tokio::time::timeout(RESPONSE_TIMEOUT, self.exchange(request.as_bytes())).await {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, self.exchange(&[head.as_bytes(), body].concat())).await {
             Ok(response) => response.map_err(|error| format!("the connection to the node has failed: {error}")),
             Err(_) => Err("the node does not respond".to_owned()),
         }

@@ -10,18 +10,17 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::row::{Guard, Message, NEW, REFUSED, Row, RowRef, WAIT, too_large};
+use super::row::{Guard, Message, NEW, REFUSED, Row, WAIT, too_large};
 
-const BODY_START: &str = "{\"messages\":[";
-const BODY_END: &str = "]}";
+const BODY_START: &[u8] = b"{\"messages\":[";
+const BODY_END: &[u8] = b"]}";
 /// Each full group costs a request. After this many, a channel's new rows are left to the sweep, so that other channels need not wait.
 const FULL_GROUPS_MAX: usize = 16;
 
 /// A change of a row that stays in the table.
-#[derive(PartialEq, Eq, Debug)]
+#[derive(Debug)]
 pub(super) struct Move {
-    pub(super) row: RowRef,
-    pub(super) id: i64,
+    pub(super) row: Row,
     pub(super) lane: String,
     pub(super) error: Option<String>,
     /// Whether the row may have been stored.
@@ -37,7 +36,7 @@ pub(super) struct Note {
 }
 
 impl Note {
-    fn add(&mut self, row: &Row, reason: &str) {
+    pub(super) fn add(&mut self, row: &Row, reason: &str) {
         *self = Note { count: self.count + 1, channel: row.channel.clone(), reason: reason.to_owned() };
     }
 }
@@ -54,7 +53,7 @@ pub(super) struct Notes {
 /// The result of a round.
 #[derive(Default, Debug)]
 pub(super) struct Outcome {
-    pub(super) published: Vec<RowRef>,
+    pub(super) published: Vec<Row>,
     pub(super) moves: Vec<Move>,
     /// The number of rows that remain in the last lane that was read.
     pub(super) stuck: usize,
@@ -137,7 +136,8 @@ pub(super) struct Round {
 impl Round {
     pub(super) fn new(rows: Vec<Row>, notes: &mut Notes) -> Self {
         let last_lane = rows.last().map(|row| row.lane.clone()).unwrap_or_default();
-        let mut round = Round { request_rows: rows.len(), last_lane, ..Round::default() };
+        let (queue, in_flight) = (VecDeque::with_capacity(rows.len()), Vec::with_capacity(rows.len()));
+        let mut round = Round { queue, in_flight, request_rows: rows.len(), last_lane, ..Round::default() };
         for mut row in rows {
             let guard = row.sent.map_or(Guard::Key, Guard::Resent);
             match Message::take(&mut row) {
@@ -170,12 +170,13 @@ impl Round {
 
     fn refuse(&mut self, row: Row, error: String, notes: &mut Notes) {
         notes.refused.add(&row, &error);
-        let lane = REFUSED.to_owned();
-        self.outcome.moves.push(Move { row: row.at, id: row.id, lane, error: Some(error), is_uncertain: false });
+        // PostgreSQL's texts cannot have this character.
+        let error = error.replace('\0', "");
+        self.outcome.moves.push(Move { row, lane: REFUSED.to_owned(), error: Some(error), is_uncertain: false });
     }
 
     /// Returns the body of the next request, or `None` if the round is complete. `elapsed` is the time since the rows were read.
-    pub(super) fn next_request(&mut self, bytes_max: usize, elapsed: Duration, notes: &mut Notes) -> Option<String> {
+    pub(super) fn next_request(&mut self, bytes_max: usize, elapsed: Duration, notes: &mut Notes) -> Option<Vec<u8>> {
         let mut body = BODY_START.to_owned();
         while self.in_flight.len() < self.request_rows
             && let Some(entry) = self.queue.pop_front()
@@ -185,8 +186,8 @@ impl Round {
                 continue;
             }
             let length = body.len();
-            body.extend((!self.in_flight.is_empty()).then_some(','));
-            entry.message.write(&mut body, entry.guard, elapsed);
+            body.extend((!self.in_flight.is_empty()).then_some(b','));
+            entry.message.write(&mut body, &entry.row, entry.guard, elapsed);
             if body.len() + BODY_END.len() <= bytes_max {
                 self.in_flight.push(entry);
                 continue;
@@ -198,7 +199,8 @@ impl Round {
             }
             self.refuse(entry.row, too_large(), notes);
         }
-        (!self.in_flight.is_empty()).then(|| body + BODY_END)
+        body.extend(BODY_END);
+        (!self.in_flight.is_empty()).then_some(body)
     }
 
     /// Handles the response to the last request. An error means that the node accepts no batch now.
@@ -245,8 +247,8 @@ impl Round {
     fn on_result(&mut self, mut entry: Entry, result: &Reply, notes: &mut Notes) -> Option<Entry> {
         match (result.status, result.code.as_deref()) {
             (200, _) => {
-                self.outcome.advanced.extend((entry.row.lane != NEW).then_some(entry.row.lane));
-                self.outcome.published.push(entry.row.at);
+                self.outcome.advanced.extend((entry.row.lane != NEW).then(|| entry.row.lane.clone()));
+                self.outcome.published.push(entry.row);
             }
             (424, _) => return Some(entry),
             // A committed row must not be lost, so the risk of a duplicate is taken.
@@ -301,7 +303,7 @@ impl Round {
                 self.outcome.advanced.insert(row.lane.clone());
             }
             if lane != row.lane || is_uncertain && row.sent.is_none() {
-                self.outcome.moves.push(Move { row: row.at, id: row.id, lane, error: None, is_uncertain });
+                self.outcome.moves.push(Move { row, lane, error: None, is_uncertain });
             }
         }
         self.outcome

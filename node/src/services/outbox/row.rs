@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde_json::json;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 use wrs_core::unstable::duration;
 use wrs_core::unstable::text::is_same_name;
 
@@ -24,17 +24,11 @@ const GROUP_BYTES_MAX: usize = 256;
 /// A place in the table's index: a lane and an id.
 pub(super) type Position = (String, i64);
 
-/// One version of a row. The key keeps a statement from hitting another row that has got the same place since, as after a failover.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub(super) struct RowRef {
-    pub(super) ctid: String,
-    pub(super) key: String,
-}
-
 /// A row as it was read. Its ages are by the database's clock.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Row {
-    pub(super) at: RowRef,
+    /// It also keeps a statement from hitting another row that has got the same position since, as after a failover.
+    pub(super) key: String,
     pub(super) lane: String,
     pub(super) id: i64,
     /// A text that exceeds its limit is cut off after it, like `options`.
@@ -46,6 +40,12 @@ pub(super) struct Row {
     pub(super) age: Duration,
     /// The time since an attempt whose outcome is unknown.
     pub(super) sent: Option<Duration>,
+}
+
+impl Row {
+    pub(super) fn position(&self) -> Position {
+        (self.lane.clone(), self.id)
+    }
 }
 
 /// How an attempt guards against a duplicate. Each `outcome-unknown` leads to the next variant.
@@ -60,10 +60,11 @@ pub(super) enum Guard {
 /// The message of a row. The node checks its options, so this reads only those that it must change or know.
 #[derive(Debug)]
 pub(super) struct Message {
-    /// The JSON object without its closing brace, and without the fields that differ between attempts.
-    start: String,
-    /// As JSON.
-    key: String,
+    data: String,
+    /// The options that are the same in each attempt, each after a comma.
+    fields: String,
+    /// The key of the options, as JSON.
+    key: Option<String>,
     /// What remained of the delay when the row was read.
     delay: Option<Duration>,
     pub(super) group: Option<String>,
@@ -73,11 +74,17 @@ pub(super) fn too_large() -> String {
     "413 too-large: The row exceeds the size limit of a message (WRS_MAX_MESSAGE_SIZE).".to_owned()
 }
 
+fn put_string(body: &mut Vec<u8>, text: &str) {
+    // Writing a string to a vector cannot fail.
+    _ = serde_json::to_writer(body, text);
+}
+
 impl Message {
-    /// Takes the row's data. An error is the text for the row's column `error`.
+    /// Takes the row's data and options. An error is the text for the row's column `error`.
     pub(super) fn take(row: &mut Row) -> Result<Self, String> {
         let malformed = |why: &str| format!("400 malformed: {why}");
-        let (data, options) = (row.data.take().ok_or_else(too_large)?, row.options.as_deref().unwrap_or("null"));
+        let (data, options) = (row.data.take().ok_or_else(too_large)?, row.options.take());
+        let options = options.as_deref().unwrap_or("null");
         if row.channel.len() > CHANNEL_BYTES_MAX {
             return Err("400 bad-name: The channel's name is too long.".to_owned());
         }
@@ -86,8 +93,7 @@ impl Message {
         }
         let options: Option<BTreeMap<String, &RawValue>> =
             serde_json::from_str(options).map_err(|_| malformed("The options must be a JSON object."))?;
-        let mut start = format!(r#"{{"channels":[{}],"data":{}"#, json!(row.channel), Value::String(data));
-        let (mut key, mut delay, mut group) = (None, None, None);
+        let (mut fields, mut key, mut delay, mut group) = (String::new(), None, None, None);
         for (name, value) in options.iter().flatten().map(|(name, value)| (name, value.get())) {
             let is = |field| is_same_name(name, field);
             if let Some(field) = ["channel", "channels", "data", "resent"].into_iter().find(|field| is(field)) {
@@ -104,25 +110,32 @@ impl Message {
                 delay = Some(Duration::from_millis(millis).saturating_sub(row.age));
                 continue;
             }
-            start += &format!(",{}:{value}", json!(name));
+            fields += &format!(",{}:{value}", json!(name));
         }
-        Ok(Message { start, key: key.unwrap_or_else(|| format!("\"{}\"", row.at.key)), delay, group })
+        Ok(Message { data, fields, key, delay, group })
     }
 
     /// Appends the JSON object. `elapsed` is the time since the row was read.
-    pub(super) fn write(&self, body: &mut String, guard: Guard, elapsed: Duration) {
-        *body += &self.start;
+    pub(super) fn write(&self, body: &mut Vec<u8>, row: &Row, guard: Guard, elapsed: Duration) {
+        body.extend(b"{\"channels\":[");
+        put_string(body, &row.channel);
+        body.extend(b"],\"data\":");
+        put_string(body, &self.data);
+        body.extend(self.fields.as_bytes());
         if guard != Guard::Nothing {
-            *body += ",\"key\":";
-            *body += &self.key;
+            body.extend(b",\"key\":");
+            match &self.key {
+                Some(own) => body.extend(own.as_bytes()),
+                None => put_string(body, &row.key),
+            }
         }
         if let Guard::Resent(age) = guard {
-            *body += &format!(",\"resent\":{}", (age + elapsed).as_millis());
+            body.extend(format!(",\"resent\":{}", (age + elapsed).as_millis()).as_bytes());
         }
         // A delay that has passed stays a delay, so that a channel that is no queue refuses the row however late it is read.
         if let Some(delay) = self.delay {
-            *body += &format!(",\"delay\":\"{}ms\"", delay.saturating_sub(elapsed).as_millis() + 1);
+            body.extend(format!(",\"delay\":\"{}ms\"", delay.saturating_sub(elapsed).as_millis() + 1).as_bytes());
         }
-        body.push('}');
+        body.push(b'}');
     }
 }

@@ -38,8 +38,13 @@ impl Floor {
     /// A read from the floor has returned these first and last ids.
     pub(super) fn on_read(&mut self, ids: Option<(i64, i64)>) {
         let (first, last) = ids.unwrap_or((i64::MAX, 0));
-        self.floor = first.min(self.settled.saturating_add(1));
+        self.floor = first.min(self.settled.saturating_add(1)).max(self.floor);
         self.highest = self.highest.max(last);
+    }
+
+    /// The rows with these ascending ids are no longer new. As long as no id is missing, no open transaction can have one of them.
+    pub(super) fn on_removed(&mut self, ids: &[i64]) {
+        ids.iter().for_each(|id| self.floor = self.floor.saturating_add((*id == self.floor).into()));
     }
 
     /// The forwarder has run the transaction `own`, while `oldest_open` was the oldest that had not ended.
@@ -86,10 +91,15 @@ impl Sweep {
         self.due.filter(|due| *due <= now).map(|_| ((lane.clone(), id.unwrap_or(i64::MAX)), self.rows))
     }
 
-    /// A row has moved to a waiting lane.
-    pub(super) fn on_held(&mut self, lane: &str, id: i64, now: Instant) {
+    /// Makes sure that a complete sweep follows, because rows may wait that no read has found.
+    pub(super) fn wake(&mut self, now: Instant) {
         self.has_found_rows = true;
         self.due.get_or_insert(now + SWEEP_PAUSE_MIN);
+    }
+
+    /// A row has moved to a waiting lane.
+    pub(super) fn on_held(&mut self, lane: &str, id: i64, now: Instant) {
+        self.wake(now);
         // A row that became visible late can have a lower id than those that have left the lane.
         if let Some(next) = self.next.1.as_mut().filter(|_| self.next.0 == lane) {
             *next = id.min(*next);

@@ -9,7 +9,7 @@ use tokio_postgres::config::{ChannelBinding, SslMode};
 
 use super::database::{Tables, literal};
 use super::round::{Notes, Outcome, Round};
-use super::row::{Guard, Message, NEW, REFUSED, Row, RowRef};
+use super::row::{Guard, Message, NEW, REFUSED, Row};
 use super::scan::{ActiveLanes, Floor, Sweep};
 use super::url::{self, Checks};
 
@@ -17,7 +17,7 @@ const BODY_MAX: usize = 1 << 20;
 
 fn row(id: i64, channel: &str, options: Value) -> Row {
     Row {
-        at: RowRef { ctid: id.to_string(), key: format!("key-{id}") },
+        key: format!("key-{id}"),
         id,
         channel: channel.to_owned(),
         data: Some(id.to_string()),
@@ -31,9 +31,9 @@ fn rows(channels: &str) -> Vec<Row> {
 }
 
 fn message(mut row: Row, guard: Guard, elapsed_ms: u64) -> Result<Value, String> {
-    let mut body = String::new();
-    Message::take(&mut row)?.write(&mut body, guard, Duration::from_millis(elapsed_ms));
-    Ok(serde_json::from_str(&body).unwrap())
+    let mut body = Vec::new();
+    Message::take(&mut row)?.write(&mut body, &row, guard, Duration::from_millis(elapsed_ms));
+    Ok(serde_json::from_slice(&body).unwrap())
 }
 
 fn id_of(message: &Value) -> i64 {
@@ -44,7 +44,7 @@ fn id_of(message: &Value) -> i64 {
 fn play(mut round: Round, mut judge: impl FnMut(&Value) -> (u16, Option<&'static str>)) -> (Outcome, usize) {
     let (mut notes, mut sent) = (Notes::default(), 0);
     while let Some(body) = round.next_request(BODY_MAX, Duration::ZERO, &mut notes) {
-        let body: Value = serde_json::from_str(&body).unwrap();
+        let body: Value = serde_json::from_slice(&body).unwrap();
         let messages = body["messages"].as_array().unwrap();
         sent += messages.len();
         if messages.iter().any(|message| message.get("invalid").is_some()) {
@@ -70,11 +70,11 @@ fn round(rows: Vec<Row>) -> Round {
 }
 
 fn published(outcome: &Outcome) -> Vec<i64> {
-    outcome.published.iter().map(|row| row.ctid.parse().unwrap()).collect()
+    outcome.published.iter().map(|row| row.id).collect()
 }
 
 fn moves(outcome: &Outcome) -> Vec<(i64, &str)> {
-    outcome.moves.iter().map(|moved| (moved.id, moved.lane.as_str())).collect()
+    outcome.moves.iter().map(|moved| (moved.row.id, moved.lane.as_str())).collect()
 }
 
 #[test]
@@ -235,6 +235,15 @@ fn the_floor_passes_an_id_only_after_every_transaction_that_could_have_it() {
 }
 
 #[test]
+fn the_floor_follows_removed_rows_up_to_the_first_missing_id() {
+    let mut floor = Floor::default();
+    floor.on_read(Some((1, 5)));
+    floor.on_removed(&[1, 2, 4, 5]);
+    floor.on_read(None);
+    assert_eq!(floor.get(), 3);
+}
+
+#[test]
 fn a_stuck_lane_costs_a_short_read_each_second() {
     let mut now = Instant::now();
     let (mut sweep, end, mut read) = (Sweep::new(now), now + Duration::from_secs(60), 0);
@@ -327,14 +336,14 @@ proptest! {
                 unpublished.remove(&id);
                 (200, None)
             });
-            table.retain(|_, row| !outcome.published.contains(&row.at));
+            table.retain(|_, row| !published(&outcome).contains(&row.id));
             if is_sweep {
                 sweep.on_round(last, count, outcome.stuck);
             }
             for moved in outcome.moves {
-                let (_, row) = table.extract_if(.., |(_, id), _| *id == moved.id).next().unwrap();
-                sweep.on_held(&moved.lane, moved.id, now);
-                table.insert((moved.lane.clone(), moved.id), Row { lane: moved.lane, ..row });
+                let (_, row) = table.extract_if(.., |(_, id), _| *id == moved.row.id).next().unwrap();
+                sweep.on_held(&moved.lane, moved.row.id, now);
+                table.insert((moved.lane.clone(), moved.row.id), Row { lane: moved.lane, ..row });
             }
         }
         prop_assert!(table.is_empty() && unpublished.is_empty(), "{:?}", table);
