@@ -189,6 +189,7 @@ pub static SPECIFICATION: &[Page] = &[
     page!("spec/relays"),
     page!("spec/limits"),
     page!("spec/queues"),
+    page!("spec/transactions"),
     page!("spec/endpoints"),
     page!("spec/clients"),
     page!("spec/conversations"),
