@@ -295,19 +295,24 @@ def test_a_tenant_writes_its_markers_to_the_shared_schema(stack, worker, markers
 @only_postgresql
 @pytest.mark.parametrize("has_shared_table", [True, False])
 def test_the_task_of_a_tenant_without_the_shared_schema_runs_and_its_marker_is_deleted(stack, has_shared_table):
+    def query(statement):
+        with connections["default"].cursor() as rows:
+            rows.execute(statement)
+            return rows.description and rows.fetchall()
+
     if not has_shared_table:
         stack.enter_context(without_table("default"))
-    query, schema = stack.enter_context(connections["default"].cursor()), '"Acme 100%"'
-    query.execute(f"CREATE SCHEMA {schema}; SET search_path = {schema}")
-    stack.callback(query.execute, f"RESET search_path; DROP SCHEMA {schema} CASCADE")
+    schema = '"Acme 100%"'
+    query(f"CREATE SCHEMA {schema}; SET search_path = {schema}")
+    stack.callback(query, f"RESET search_path; DROP SCHEMA {schema} CASCADE")
     call_command("migrate", verbosity=0)
     result = committed()
-    query.execute("RESET search_path")
+    query("RESET search_path")
     assert (run_tasks(), refreshed(result).status) == (1, "SUCCESSFUL")
     count = f"SELECT count(*) FROM {schema}.wrs_client_marker"
-    assert query.execute(count).fetchone() == (1,)
+    assert query(count) == [(1,)]
     _sweeper.sweep(task_backends["default"], "default", threading.Event())
-    assert query.execute(count).fetchone() == (0,)
+    assert query(count) == [(0,)]
 
 
 @pytest.mark.parametrize("is_open", [False, True])
