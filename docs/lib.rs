@@ -195,6 +195,7 @@ pub static SPECIFICATION: &[Page] = &[
     page!("spec/limits"),
     page!("spec/queues"),
     page!("spec/schedules"),
+    page!("spec/transactions"),
     page!("spec/endpoints"),
     page!("spec/clients"),
     page!("spec/conversations"),
