@@ -151,7 +151,7 @@ impl Client for SocketWorker {
                 SocketEvent::Text(frame) => self.on_frame(cx, &frame)?,
                 SocketEvent::Ended(code) => {
                     ensure!(code.is_none_or(|code| code < 4400), "{self:?} is closed with {code:?}");
-                    // Permitted by docs/workers.md#process-tasks-over-a-websocket: the tasks of a worker that disconnects fail
+                    // Permitted by docs/spec/workers.md#process-tasks-over-a-websocket: the tasks of a worker that disconnects fail
                     // at once.
                     for lease in &self.leases {
                         cx.tasks.on_possible_release(lease, 0);
