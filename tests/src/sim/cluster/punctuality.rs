@@ -131,9 +131,12 @@ async fn start_tasks_after_faults(stage: &Stage, victim: usize) -> Check {
     // Permitted by docs/workers.md#tasks-that-crash-a-worker: a lease that is stored just before the crash is noticed uses an attempt.
     stage.sleep(stage.pick(&[50 * MILLI, 300 * MILLI, SECOND])).await;
     check_task_starts(stage, survivor, worker, survivor).await?;
-    let queue = call(stage, survivor, "GET /channels/jobs:tasks", "").await?;
-    ensure!(queue["leased"] == 2, "the crash has ended the lease of the first task: {queue}");
-    Ok(())
+    // The node may still wait for a new leader of the cluster.
+    let has_both_leases = async || {
+        let queue = stage.manage(survivor, "GET /channels/jobs:tasks", "").response(RESPONSE_TIME_MAX).await;
+        Ok(if queue.body["data"]["leased"] == 2 { Ok(()) } else { Err(format!("a lease has ended: {queue:?}")) })
+    };
+    stage.eventually(stage.now() + START_TIME_MAX, has_both_leases).await
 }
 
 /// Runs one seed.

@@ -301,11 +301,11 @@ fn each_job_of_a_pipeline_reports_the_largest_size_that_is_accepted() {
 #[test]
 fn each_task_of_a_pipeline_reports_a_size_that_is_accepted_with_any_user_and_name() {
     let allow = json!([{"channels": "jobs:*", "may": ["send"]}]);
-    // The longest user and name take 319 bytes of a queue.
-    for (queue_bytes, size_max) in [(1_000, 681), (1 << 20, 64 << 10)] {
+    // The longest user and name take 355 bytes of a queue.
+    for (queue_bytes, size_max) in [(1_000, 645), (1 << 20, 64 << 10)] {
         let namespaces = json!({"jobs": {"pattern": "work-queue", "queue": {"bytes": queue_bytes}, "allow": allow}});
         let mut app = App::start(&namespaces, &["WRS_DATA_DIR=data", "WRS_PING_INTERVAL=1h"]);
-        let (token, name) = (app.jwt(&"u".repeat(255), &json!({})), "n".repeat(64));
+        let (token, name) = (app.jwt(&"u".repeat(255), &json!({})), "n".repeat(100));
         let mut socket = app.socket("/connect", &token);
         app.frames(&mut socket);
         let mut tasks = |channel: &str, sizes: &[usize]| {
