@@ -47,7 +47,7 @@ pub(crate) const GRAMMAR: Grammar = Grammar {
         flag("--replace", "", "work queues: replace the waiting task of --group"),
         flag("--priority", "N", "work queues: from -100 to 100; a higher one starts first"),
         flag("--key", "KEY", "store one message only once if the command is repeated"),
-        HTTP,
+        HTTP.unlisted(),
         flag("--json", "", "print each receipt (cursor, clients); implies --http"),
     ],
     positionals: 1..=usize::MAX,

@@ -25,16 +25,15 @@ use crate::stdio::{Input, Output};
 /// The grammar of `tasks`.
 pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "tasks list|groups|pause|resume CHANNEL | show|run|cancel CHANNEL CURSOR",
-    about: "Manages a work queue. list prints each task's cursor, state, attempts, group, error and data, and if it \
-            is leased or finished its worker, times and result. show prints one as JSON. cancel deletes one, or with \
-            all as the CURSOR those in --state or --group, and prints their number. run ends a delay. After pause, \
-            no task starts until resume. groups prints the largest groups: name, tasks, ready, delayed, blocked, \
-            leased, dead, bytes, and full or paused. Requires the channel's own token, or for a name the API token.",
+    about: "Manages a work queue, with its own token or the API token. list prints each task's cursor, state, \
+            attempts, group, error and data, and show one as JSON. groups prints the largest groups, with their \
+            counts and bytes. cancel deletes a task, or with all as the CURSOR those in --state or --group. run ends \
+            a delay.",
     flags: &[
         flag("--state", "STATE", "ready (default), delayed, leased, blocked, dead or finished"),
         flag("--finished", "", "show also finds a finished task, if its queue has keep"),
         flag("--group", "NAME", "only this group; not for a single task"),
-        flag("--for", "TIME", "end the pause by itself after this time, such as 30s"),
+        flag("--for", "TIME", "end the pause after this time, such as 30s"),
         flag("--limit", "N", "list at most N tasks or groups"),
         flag("--json", "", "print JSON, one object per line"),
     ],

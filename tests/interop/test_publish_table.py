@@ -270,6 +270,10 @@ ROWS = {
     "no replace": Row({"replace": False}),
     "replace without a group": invalid(replace=True),
     "replace as a word": invalid(group="ada", replace="maybe"),
+    "priority": Row({"priority": -5}, other=NEEDS_QUEUE, user=FORBIDDEN),
+    "priority of 0": Row({"priority": 0}),
+    "priority too high": invalid(priority=101),
+    "priority in an ordered group": Row({"priority": 1, "group": "ada"}, MALFORMED, NEEDS_QUEUE, user=FORBIDDEN),
     "all options": Row(
         {"name": "ship", "key": "UNIQUE", "at": TOMORROW, "group": "ada", "replace": True},
         other=NEEDS_QUEUE,

@@ -13,7 +13,7 @@ const UNLISTED: [(&str, &str); 7] = [
     // A credential, and the parameter form of a header.
     ("", "auth lastEventId"),
     // These routes share a table with another, for which the options matter.
-    ("/close", "delay at group replace"),
+    ("/close", "delay at group replace priority"),
     ("/stream", "format beat retry echo pull"),
     ("/events", "echo pull"),
     // The reference lists the settings of the original service, and refers to POST /channels for the others.

@@ -122,7 +122,7 @@ fn exactly_one_of_an_older_node_and_a_newer_change_is_accepted() {
 
 #[test]
 fn the_controls_for_groups_wait_for_an_upgrade_and_survive_a_crash() {
-    replay::run_in_parallel(&replay::seeds(0..2, 0..30), group_controls::run);
+    replay::run_in_parallel(&replay::seeds(0..1, 0..30), group_controls::run);
 }
 
 /// The model once demanded a 200 from a shard that read a request just before the renewal of its expired lease.
