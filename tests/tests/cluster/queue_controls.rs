@@ -83,8 +83,8 @@ fn workers_get_the_whole_rate_load_test() {
 }
 
 #[test]
-#[ignore = "long: scripts/test-long"]
-fn a_priority_gets_the_next_free_place_of_its_group_ahead_of_fifty_thousand_tasks() {
+#[ignore = "needs an idle machine: scripts/test-long load"]
+fn a_priority_gets_the_next_free_place_of_its_group_ahead_of_fifty_thousand_tasks_load_test() {
     scenario(|runtime| {
         let (_dirs, cluster) = with_disks(runtime, "controls-priority", 3, &SETTINGS);
         let port = cluster.node(0).port;
