@@ -23,7 +23,7 @@ const LEASED_PAGE_SIZE = 250;
 /** Longer tasks and results are truncated. */
 const CHARACTERS_MAX = 300;
 const STATES = {
-  ready: { label: 'Ready', hint: 'These wait for a worker, and run in this order.' },
+  ready: { label: 'Ready', hint: 'These wait for a worker, in the order of their turns.' },
   delayed: { label: 'Delayed', hint: 'These wait for their due time or backoff.' },
   blocked: { label: 'Blocked', hint: 'These wait for earlier tasks of their group, or for its pause to end.' },
   leased: { label: 'Leased', hint: 'Workers have these now. Each page starts with the task that has run longest.' },
