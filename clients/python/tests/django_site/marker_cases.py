@@ -170,6 +170,27 @@ def test_a_commit_that_postgresql_turns_into_a_rollback_runs_no_task():
     assert (run_tasks(), refreshed(result).status) == (1, "READY" if is_aborted else "SUCCESSFUL")
 
 
+@only_sqlite
+@pytest.mark.parametrize(("conflict", "count"), [("ROLLBACK", 0), ("ABORT", 1)])
+def test_a_rollback_by_sqlite_itself_runs_no_task(server, markers, conflict, count):
+    with transaction.atomic(), connections["default"].cursor() as query:
+        echo.enqueue()
+        # A full disk also ends the whole transaction.
+        with pytest.raises(DatabaseError):
+            query.execute(f"UPDATE OR {conflict} django_migrations SET name = NULL")
+    assert (markers(), run_tasks(deferred=True), tasks(server, QUEUE)) == ([count, 0], count, [])
+
+
+@only_sqlite
+def test_a_script_that_commits_by_itself_keeps_the_tasks():
+    with transaction.atomic(), connections["default"].cursor() as query:
+        result = echo.enqueue()
+        query.executescript("SELECT 1")
+        with pytest.raises(DatabaseError):
+            query.execute("SELECT * FROM nothing")
+    assert (run_tasks(), refreshed(result).status) == (1, "SUCCESSFUL")
+
+
 def test_a_task_whose_enqueue_has_raised_has_no_marker_and_does_not_run(server, monkeypatch, markers):
     publish = Relay.publish
 

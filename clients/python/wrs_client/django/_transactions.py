@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
-from django.db import IntegrityError, connections
+from django.db import DatabaseError, IntegrityError, connections
 
 from .._blocking import Relay
 from .._errors import RelayError
@@ -72,6 +72,9 @@ class _Observer:
         self._wrap("run_and_clear_commit_hooks", self._run_hooks)
         self._wrap("rollback", self._rollback)
         self._wrap("close", self._close)
+        if connection.vendor == "sqlite":
+            # The block of an application's `execute_wrapper` removes the last one when it ends.
+            connection.execute_wrappers.insert(0, self._execute_on_sqlite)
 
     def _wrap(self, name: str, wrapper: Callable[..., Any]) -> None:
         setattr(self._connection, name, functools.partial(wrapper, getattr(self._connection, name)))
@@ -98,6 +101,22 @@ class _Observer:
     def _savepoint_rollback(self, roll_back: Callable[[str], None], sid: str) -> None:
         roll_back(sid)
         self._cancel_after(self._savepoints.get(sid, 0), is_cleanup=sid in (self._test_savepoints or ()))
+
+    def _execute_on_sqlite(self, execute: Callable[..., Any], *arguments: Any) -> Any:
+        """Some errors, such as a full disk, roll back the whole transaction. If the caller catches one, `atomic` still reports a commit."""
+        was_open = self._is_open_on_sqlite()
+        try:
+            return execute(*arguments)
+        except DatabaseError:
+            if was_open and not self._is_open_on_sqlite():
+                self._cancel_after(0)
+            raise
+
+    def _is_open_on_sqlite(self) -> bool:
+        connection = self._connection
+        return bool(
+            connection.connection and not connection.closed_in_transaction and connection.connection.in_transaction
+        )
 
     def insert_markers(self) -> None:
         insert_deferred(self._connection, [task.markers for task in self.tasks.values() if self in task.uncommitted])
