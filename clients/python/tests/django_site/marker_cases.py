@@ -336,6 +336,24 @@ def test_the_task_of_a_tenant_without_the_shared_schema_runs_and_its_marker_is_d
     assert query(count) == [(0,)]
 
 
+@only_postgresql
+def test_a_table_that_the_worker_may_not_update_does_not_stop_the_sweep_of_the_others(stack, caplog):
+    query = stack.enter_context(connections["default"].cursor())
+    query.execute("CREATE ROLE sweeper; GRANT ALL ON wrs_client_marker TO sweeper")
+    stack.callback(query.execute, "RESET ROLE; DROP SCHEMA a, b, c CASCADE; DROP OWNED BY sweeper; DROP ROLE sweeper")
+    for schema in "abc":
+        query.execute(
+            f"CREATE SCHEMA {schema}; CREATE TABLE {schema}.wrs_client_marker (LIKE wrs_client_marker);"
+            f"INSERT INTO {schema}.wrs_client_marker VALUES ('id', 'default', 'default', '', 'AAAAAAAA-1', 0, 0);"
+            f"GRANT USAGE ON SCHEMA {schema} TO sweeper; GRANT ALL ON {schema}.wrs_client_marker TO sweeper"
+        )
+    query.execute("REVOKE UPDATE ON b.wrs_client_marker FROM sweeper; SET ROLE sweeper")
+    _sweeper.sweep(task_backends["default"], "default", threading.Event())
+    counts = [query.execute(f"SELECT count(*) FROM {schema}.wrs_client_marker").fetchone()[0] for schema in "abc"]
+    assert counts == [0, 1, 0]
+    assert "the schema b of the database 'default': permission denied" in caplog.text
+
+
 @pytest.mark.parametrize("is_open", [False, True])
 def test_reading_a_marker_leaves_the_connection_as_it_was(monkeypatch, is_open):
     connection = connections["default"]

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from django.conf import settings
-from django.db import DatabaseError, connections
+from django.db import DatabaseError, ProgrammingError, connections
 from django.db.models import F, QuerySet
 from django.db.models.functions import Greatest, Least
 
@@ -53,9 +53,14 @@ def sweep(backend: Backend, alias: str, stop: threading.Event) -> None:
         return
     connections[alias].set_autocommit(True)
     _sweep_table(backend, alias, stop)
+    # A missing grant on one tenant's table must not keep the markers of all the others.
     for schema in _markers.other_schemas(alias, "DELETE"):
-        with _markers.in_schema(alias, schema):
-            _sweep_table(backend, alias, stop)
+        try:
+            with _markers.in_schema(alias, schema):
+                _sweep_table(backend, alias, stop)
+        except ProgrammingError as error:
+            text = "Cannot delete the markers of finished tasks from the schema %s of the database %r: %s"
+            log.warning(text, schema, alias, error)
 
 
 def _sweep_table(backend: Backend, alias: str, stop: threading.Event) -> None:
