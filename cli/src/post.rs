@@ -114,6 +114,9 @@ pub(crate) async fn send(
         if poster.key.is_some() && !receipt_field(&response, "cursor").is_some_and(|cursor| cursor.is_string()) {
             remark("warning: --key has no effect, because the channel stores no messages");
         }
+        if poster.key.is_some() && !poster.task.is_empty() && receipt_field(&response, "repeated").is_some() {
+            remark("this --key was used before, so the task keeps its first data, due time and other options");
+        }
         if receipts {
             let response: Value = serde_json::from_slice(&response.body).unwrap_or_default();
             output.line(response.get("data").unwrap_or(&Value::Null).to_string().as_bytes()).await?;

@@ -33,6 +33,7 @@ pub(crate) const GRAMMAR: Grammar = Grammar {
         flag("--state", "STATE", "ready (default), delayed, leased, blocked, dead or finished"),
         flag("--finished", "", "show also finds a finished task, if its queue has keep"),
         flag("--group", "NAME", "only this group; not for a single task"),
+        flag("--paused", "", "groups prints the paused groups instead"),
         flag("--for", "TIME", "end the pause after this time, such as 30s"),
         flag("--limit", "N", "list at most N tasks or groups"),
         flag("--json", "", "print JSON, one object per line"),
@@ -63,6 +64,9 @@ pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(),
     if arguments.has("--for") && (action != "pause" || pause.is_none()) {
         return Err(Failure::usage("--for applies only to tasks pause, and needs a duration such as 30s"));
     }
+    if arguments.has("--paused") && action != "groups" {
+        return Err(Failure::usage("--paused applies only to tasks groups"));
+    }
     let cursor = if matches!(action.as_str(), "show" | "run" | "cancel") { arguments.take_last() } else { None };
     let is_cursor = cursor.as_deref().and_then(Cursor::parse).is_some();
     let group = group_filter(&arguments, cursor.as_deref())?;
@@ -76,7 +80,8 @@ pub(crate) async fn run(mut arguments: Arguments, config: &Config) -> Result<(),
         ("list", ..) => ("GET", format!("tasks?state={}&{group}", state.unwrap_or("ready")), STEPS_TIMEOUT),
         ("groups", _, None) => {
             let limit = limit.map_or_default(|limit| format!("limit={limit}"));
-            ("GET", format!("groups?{group}{limit}"), RESPONSE_TIMEOUT)
+            let paused = if arguments.has("--paused") { "paused=true&" } else { "" };
+            ("GET", format!("groups?{group}{paused}{limit}"), RESPONSE_TIMEOUT)
         }
         _ if limit.is_some() && action != "groups" => {
             return Err(Failure::usage("--limit applies only to tasks list and tasks groups"));

@@ -345,6 +345,12 @@ pub enum Mutant {
     RetriesCancelledTasks,
     /// A task that waits for its retry outlives a replacement, unless it is the last of its group.
     KeepsOlderRetries,
+    /// In an unordered queue, a replacement takes the place of only the last task of its group.
+    ReplacesOnlyLastOfGroup,
+    /// A moved timer still fires, unless it is the last of its ordered group.
+    KeepsMovedTimers,
+    /// A counted cancellation of a group deletes the dead letters that were retried since.
+    CancelsRetriedDeadLetters,
     /// A replacement starts with no attempts.
     SuccessorForgetsAttempts,
     /// The successor of a running task does not wait for its backoff.

@@ -9,7 +9,9 @@ import { ignoredOption, mayNeedUpgrade } from './responses.js';
 /** @param {string} path @param {Record<string, string | number | undefined>} parameters */
 function withQuery(path, parameters) {
   const given = Object.entries(parameters).filter(([, value]) => value !== undefined);
-  return given.length ? `${path}?${new URLSearchParams(given.map(([name, value]) => [name, String(value)]))}` : path;
+  const query = String(new URLSearchParams(given.map(([name, value]) => [name, String(value)])));
+  // The server refuses a plus sign for the space in a user's id.
+  return query ? `${path}?${query.replaceAll('+', '%20')}` : path;
 }
 
 /** @param {any} fields @returns {GroupInfo} */
@@ -28,9 +30,9 @@ function parseGroup({
   return { group, tasks, ready, delayed, blocked, leased, dead, bytes, isFull, isPaused, pausedUntil };
 }
 
-/** @param {Http} http @param {string} queue @param {{ limit?: number, group?: string }} selection @returns {Promise<Groups>} */
-export async function loadGroups(http, queue, { limit, group }) {
-  const path = withQuery(channelPath(queue, 'groups'), { limit, group });
+/** @param {Http} http @param {string} queue @param {{ limit?: number, group?: string, paused?: boolean }} selection @returns {Promise<Groups>} */
+export async function loadGroups(http, queue, { limit, group, paused }) {
+  const path = withQuery(channelPath(queue, 'groups'), { limit, group, paused: paused ? 'true' : undefined });
   let data;
   try {
     ({ data } = await http.request('GET', path, undefined, { needs: 'data' }));

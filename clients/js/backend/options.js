@@ -64,7 +64,7 @@ const OPTIONS = {
     stop: signal,
   },
   result: { timeout: seconds },
-  groups: { limit: optional(toCount), group: toId },
+  groups: { limit: optional(toCount), group: toId, paused: flag },
   pause: { group: toId },
   resume: { group: toId },
   drain: { delayed: toFlag },

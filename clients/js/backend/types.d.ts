@@ -315,7 +315,7 @@ export class Relay {
    */
   cancelGroup(queue: string, group: Id): Promise<number>;
   /** Returns the `limit` groups with the most tasks, by default 20 and at most 100. With `group`, the list has exactly that one. */
-  groups(queue: string, options?: { limit?: number | null; group?: Id }): Promise<Groups>;
+  groups(queue: string, options?: { limit?: number | null; group?: Id; paused?: boolean | null }): Promise<Groups>;
   /** Creates or replaces a schedule, and returns it. Repeating the call changes nothing. */
   schedule(name: string, queue: string, cron: string, options?: ScheduleSettings): Promise<Schedule>;
   schedule(name: string, options: ScheduleOptions): Promise<Schedule>;

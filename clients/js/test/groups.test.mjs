@@ -146,6 +146,7 @@ describe('groups', { timeout: 2 * PATIENCE_MS }, () => {
     assert.deepEqual(selected.flat(), groups);
     const leasedGroups = async () => (await lease()).map(({ group }) => group);
     assert.deepEqual(await leasedGroups(), ['7']);
+    assert.deepEqual(await relay.groups(queue, { paused: true }), groups.slice(0, 1));
     await relay.resume(queue, { group: 'a+b' });
     assert.deepEqual(await leasedGroups(), ['a+b', 'a+b']);
     assert.deepEqual(await relay.groups('jobs:unused'), []);

@@ -85,6 +85,7 @@ def test_a_group_is_paused_listed_and_resumed(wrs: Server, kind: Kind) -> None:
     ]
     assert groups.is_complete and groups[0].paused_until / 1000 == pytest.approx(time.time() + 600, abs=20)
     assert [*wrs.relay.groups(queue, limit=1), *wrs.relay.groups(queue, group=7)] == groups
+    assert wrs.relay.groups(queue, paused=True) == [group for group in groups if group.is_paused]
     assert [task["group"] for task in lease(wrs, queue)] == ["7"]
     call(kind, wrs, "resume", queue, group="a+b")
     assert [task["group"] for task in lease(wrs, queue)] == ["a+b", "a+b"]

@@ -24,6 +24,7 @@ from ._values import (
     optional,
     to_count,
     to_finite_seconds,
+    to_flag,
     to_id,
     to_list,
     to_seconds,
@@ -229,9 +230,15 @@ class Client:
         """
         return await cancel_group(self._http, queue, to_id("group", group))
 
-    async def groups(self, queue: str, *, limit: int | None = None, group: Id = ALL_GROUPS) -> Groups:
-        """Returns the `limit` groups with the most tasks, by default 20 and at most 100. With `group`, the list has exactly that one."""
-        return await load_groups(self._http, queue, optional(to_count, "limit", limit), _selected(group))
+    async def groups(
+        self, queue: str, *, limit: int | None = None, group: Id = ALL_GROUPS, paused: bool = False
+    ) -> Groups:
+        """Returns the `limit` groups with the most tasks, by default 20 and at most 100. With `group`, the list has exactly that one.
+
+        With `paused`, it has paused groups instead, even those without tasks.
+        """
+        count = optional(to_count, "limit", limit)
+        return await load_groups(self._http, queue, count, _selected(group), paused=to_flag("paused", paused))
 
     async def pause(self, queue: str, seconds: Duration | None = None, *, group: Id = ALL_GROUPS) -> None:
         """Starts no further task of a queue, or of one `group`, until `resume` or for `seconds`.

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 from typing import Any
-from urllib.parse import urlencode
+from urllib.parse import quote, urlencode
 
 from ._errors import RelayError
 from ._http import Http, channel_path, log, present
@@ -35,8 +35,8 @@ class Groups(list[GroupInfo]):
     """False while the server still counts the tasks that an older release has stored."""
 
 
-async def load_groups(http: Http, queue: str, limit: int | None, group: str | None) -> Groups:
-    path = _with_query(channel_path(queue, "groups"), limit=limit, group=group)
+async def load_groups(http: Http, queue: str, limit: int | None, group: str | None, *, paused: bool) -> Groups:
+    path = _with_query(channel_path(queue, "groups"), limit=limit, group=group, paused="true" if paused else None)
     try:
         data = (await http.request("GET", path, needs="data"))["data"]
     except RelayError as error:
@@ -106,4 +106,6 @@ async def _cancel_by_state(http: Http, path: str, group: str) -> int:
 
 
 def _with_query(path: str, **parameters: object) -> str:
-    return f"{path}?{query}" if (query := urlencode(present(parameters))) else path
+    # The server refuses a plus sign for the space in a user's id.
+    query = urlencode(present(parameters), quote_via=quote)
+    return f"{path}?{query}" if query else path

@@ -113,14 +113,20 @@ pub(crate) fn check_group(group: &str) -> Result<(), Problem> {
     }
 }
 
-fn read_group(given: &Given, option: &'static Opt) -> Result<Option<String>, Problem> {
-    let group = given.get(option).string()?;
+/// Reads the filter `group`. The routes that change something have refused an empty one.
+fn group_filter(given: &Given) -> Result<Option<String>, Problem> {
+    let group = given.get(&opt::GROUP_FILTER).string()?;
     group.as_deref().map_or(Ok(()), check_group).map(|()| group)
 }
 
-/// Reads the filter `group`. The routes that change something have refused an empty one.
-fn group_filter(given: &Given) -> Result<Option<String>, Problem> {
-    read_group(given, &opt::GROUP_FILTER)
+fn read_group_query(given: &Given) -> Result<GroupQuery, Problem> {
+    let limit = count(given, &opt::GROUP_LIMIT)?.unwrap_or(GROUP_LIMIT_DEFAULT);
+    match (given.get(&opt::ONE_GROUP).string()?, given.get(&opt::PAUSED_GROUPS).is_on()?) {
+        (None, false) => Ok(GroupQuery::Largest(limit)),
+        (None, true) => Ok(GroupQuery::Paused(limit)),
+        (Some(group), false) => Ok(GroupQuery::Named(group)),
+        (Some(_), true) => Err(malformed("Use either \"group\" or \"paused\", but not both.".to_owned()).public()),
+    }
 }
 
 /// Reads a cancel of all tasks in a state, or in a group.
@@ -329,7 +335,7 @@ pub(crate) struct Pause {
 }
 
 impl QueueRequest {
-    /// Its filter `group`.
+    /// Its filter `group`. That of a pause, a resume or a list of groups is unchecked, because it can also stand for a user.
     pub(crate) fn group(&self) -> Option<&str> {
         match self {
             QueueRequest::ListTasks { group, .. } | QueueRequest::Pause(Pause { group, .. }) => group.as_deref(),
@@ -400,16 +406,13 @@ impl QueueAction<'_> {
             QueueAction::Pause => {
                 let given = options()?;
                 let duration_ms = given.get(&opt::PAUSE_FOR).number()?;
-                QueueRequest::Pause(Pause { group: group_filter(&given)?, duration_ms })
+                QueueRequest::Pause(Pause { group: given.get(&opt::GROUP_FILTER).string()?, duration_ms })
             }
             QueueAction::Resume => {
-                QueueRequest::Write(group_filter(&options()?)?.map_or(Operation::Resume, Operation::ResumeGroup))
+                let group = options()?.get(&opt::GROUP_FILTER).string()?;
+                QueueRequest::Write(group.map_or(Operation::Resume, Operation::ResumeGroup))
             }
-            QueueAction::ListGroups => {
-                let given = parameters();
-                let largest = GroupQuery::Largest(count(&given, &opt::GROUP_LIMIT)?.unwrap_or(GROUP_LIMIT_DEFAULT));
-                QueueRequest::ListGroups(read_group(&given, &opt::ONE_GROUP)?.map_or(largest, GroupQuery::Named))
-            }
+            QueueAction::ListGroups => QueueRequest::ListGroups(read_group_query(&parameters())?),
             QueueAction::Run(text) => QueueRequest::Write(Operation::Run(task(text)?)),
             QueueAction::Ack(text) => QueueRequest::Write(task_results::read_ack(lease(text)?, body, warnings)?),
             QueueAction::Nack(text) => QueueRequest::Write(read_nack(lease(text)?, &options()?)?),

@@ -12,5 +12,6 @@ pub(crate) const KEY_RESERVATIONS_SINCE: u8 = 14;
 pub(crate) const FLUSHES_SINCE: u8 = 14;
 /// The stored markers by which a durable feed learns that sources in memory were lost.
 pub(crate) const FEED_MARKERS_SINCE: u8 = 14;
-/// Storage format 8: the priorities of tasks, the pause, cancel and list of groups, `asOf`, and `ScheduleChange::Define`.
+/// Storage format 8: the priorities of tasks, the pause, cancel and list of groups, `asOf`, `ScheduleChange::Define`, and longer
+/// names of schedules.
 pub(crate) const GROUP_CONTROLS_SINCE: u8 = 14;

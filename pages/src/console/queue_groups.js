@@ -1,4 +1,4 @@
-// The largest groups of a work queue, or the one that the filter names. An operator can pause, resume and cancel them.
+// The largest and the paused groups of a work queue, or the one that the filter names. An operator can pause, resume and cancel them.
 
 import { describe } from './api.js';
 import { html, update } from './dom.js';
@@ -64,12 +64,15 @@ export function groupCard(signal, queue, { selected, select, onCounts }) {
       return;
     }
     const { groups, complete } = await readGroups(queue, group ? { group } : { limit: Math.min(limit + 1, SHOWN_MAX) }, signal);
-    element.hidden = complete && groups.length === 0;
-    more.hidden = groups.length <= SHOWN_AT_FIRST;
+    const paused = group ? [] : (await readGroups(queue, { paused: 'true', limit: Math.min(limit + 1, SHOWN_MAX) }, signal)).groups;
+    const largest = groups.slice(0, limit);
+    const shown = [...largest, ...paused.slice(0, limit).filter((other) => largest.every(({ group }) => group !== other.group))];
+    element.hidden = complete && shown.length === 0;
+    more.hidden = Math.max(groups.length, paused.length) <= SHOWN_AT_FIRST;
     update(more, limit === SHOWN_MAX ? 'Show fewer' : 'Show more');
-    update(hint, group ? 'The counts and tasks below are those of this group.' : 'Those with the most tasks come first. Select one to see its tasks, or find any group with the filter below.');
+    update(hint, group ? 'The counts and tasks below are those of this group. Tasks that the user of this name has added without a group are counted, but not listed.' : 'Those with the most tasks come first. Select one to see its tasks, or find any group with the filter below.');
     warning.show(complete ? '' : 'The tasks of an older release are still being counted, so these numbers are too low.');
-    table.show(groups.slice(0, limit), '');
+    table.show(shown, '');
     if (group) onCounts(complete ? groups[0] : undefined);
   }, (error) => {
     table.element.hidden = Boolean(error);

@@ -80,7 +80,7 @@ function askToChangeAll(queue, action, { state, group }, { title, effect }) {
   let asOf;
   confirmChange({
     title,
-    content: [html('dl', { class: 'facts' }, ...definitions({ Queue: code(queue.label), Group: group ? code(group) : 'all groups', Tasks: count })), html('p', {}, effect), consent],
+    content: [html('dl', { class: 'facts' }, ...definitions({ Queue: code(queue.label), Group: group ? code(group) : 'all groups', Tasks: count })), html('p', {}, effect, group && ' Tasks that the user of this name has added without a group are counted here, but stay.'), consent],
     async prepare() {
       const counts = await countTasks(queue, group);
       const numbers = (state ? [state] : WAITING).map((state) => counts[state] ?? NaN);

@@ -88,9 +88,9 @@ export async function findTasks(id, state, query, signal) {
 }
 
 /**
- * Returns the largest groups, or only the one in `query.group`.
+ * Returns the largest groups, the paused ones, or only the one in `query.group`.
  * @param {import('./task_actions.js').Queue} queue
- * @param {{ group?: string, limit?: number }} query
+ * @param {{ group?: string, limit?: number, paused?: 'true' }} query
  * @param {AbortSignal} [signal]
  * @returns {Promise<{ groups: Group[], complete: boolean, asOf: string }>}
  */

@@ -150,7 +150,7 @@ impl Header {
             self.content = Content::new(settings);
         }
         let Content::Queue(queue) = &mut self.content else { return Ok(Ok(Written::Done)) };
-        queue.pause_group(update, GroupId::of(group), end)
+        queue.pause_group(update, (GroupId::of(group), Some(group.to_owned())), end)
     }
 
     /// Does a step of the work that is due, and sets the timer for the rest.

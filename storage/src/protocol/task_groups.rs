@@ -25,6 +25,8 @@ pub enum GroupQuery {
     Largest(u32),
     /// Exactly this one, even if it is empty.
     Named(String),
+    /// Up to this many of those that are paused, even if they are empty.
+    Paused(u32),
 }
 
 /// The state of a group. It includes the tasks that the user of that name has added without a group.

@@ -1,5 +1,5 @@
 //! Timers, pauses, groups and stored schedules under the faults of [`random`], a restore, and one node whose clock steps. Ordered queues
-//! start with delays from before format 7. Most runs then switch to format 8.
+//! start with delays from before format 7. Most runs then switch to format 8, and some also prioritize, pause and cancel groups.
 //!
 //! The checks use the simulation's own time, which no node sees.
 
@@ -12,6 +12,7 @@ use super::shard::Load;
 use super::world::World;
 use super::{is_long, random, seeds};
 use crate::machine::tests::format_7::{EPOCH, new_tasks};
+use crate::machine::tests::format_8::with_priorities;
 use crate::machine::tests::stored_schedules::{delete, put, stored_offer};
 use crate::machine::tests::{QUEUE as SETTINGS, in_groups, messages, nack};
 use crate::protocol::*;
@@ -26,6 +27,8 @@ const GROUP_LIMIT: u32 = 2;
 const GROUP_SIZE: usize = 5;
 /// The group whose tasks replace each other.
 const TIMER: Option<&str> = Some("timer");
+/// The group that is cancelled again and again.
+const DOOMED: &str = "doomed";
 const PERIOD_MS: u64 = 1_000;
 /// How far a correct clock can be ahead.
 const SKEW_MS: u64 = 30;
@@ -61,6 +64,7 @@ struct Added {
     /// Whether it has a receipt, and no confirmed ack.
     is_stored: bool,
     is_acked: bool,
+    is_cancelled: bool,
     leased_at: Option<u64>,
 }
 
@@ -69,9 +73,13 @@ struct Run {
     client: Client,
     is_unordered: bool,
     has_format_7: bool,
+    controls_groups: bool,
     /// The index of a task is its frame.
     tasks: Vec<Added>,
     pause: Bounds,
+    group_pauses: BTreeMap<String, Bounds>,
+    /// The tasks that a pending cancellation must end.
+    cancelling: Option<Vec<usize>>,
     /// The task of each lease.
     leases: BTreeMap<Lease, usize>,
     /// The leases that no worker has ended, and until when they are certainly valid.
@@ -126,7 +134,14 @@ impl Run {
     fn add(&mut self, group: Option<&'static str>, wait: Wait) -> usize {
         let (id, mut bounds) = (self.tasks.len(), Bounds::default());
         bounds.add(wait, self.world.now);
-        self.tasks.push(Added { group, bounds, is_stored: false, is_acked: false, leased_at: None });
+        self.tasks.push(Added {
+            group,
+            bounds,
+            is_stored: false,
+            is_acked: false,
+            is_cancelled: false,
+            leased_at: None,
+        });
         let mut append = Append { publisher: id as u64, time: self.any_clock(), ..messages(self.settings(), 1, 8) };
         append.messages[0].frame = Blob(id.to_le_bytes().to_vec().into());
         let operation = match wait {
@@ -138,7 +153,8 @@ impl Run {
                 new_tasks(append, &[(group, Terms { wait, identity: (group == TIMER).then_some(1) })], None)
             }
         };
-        self.client.write(QUEUE, operation);
+        let has_priority = self.controls_groups && (self.is_unordered || group.is_none());
+        self.client.write(QUEUE, with_priorities(operation, &[if has_priority { (id % 3) as i8 - 1 } else { 0 }]));
         id
     }
 
@@ -146,9 +162,9 @@ impl Run {
         let group = self.tasks[id].group;
         let size = self.tasks.iter().filter(|task| task.is_stored && task.group == group).count();
         let is_full = self.has_format_7 && group.is_some() && size >= GROUP_SIZE;
-        // The receipts do not say which timers were replaced, so their number is only an upper bound.
+        // The receipts do not say which tasks were replaced or cancelled, so their number is only an upper bound.
         match result {
-            Ok(_) => assert!(!is_full || group == TIMER, "{group:?} exceeds its size"),
+            Ok(_) => assert!(!is_full || group == TIMER || group == Some(DOOMED), "{group:?} exceeds its size"),
             Err(refusal) => assert!(refusal == Refusal::StorageFull || refusal == Refusal::TaskGroupFull && is_full),
         }
         self.tasks[id].is_stored = result.is_ok();
@@ -169,6 +185,16 @@ impl Run {
                 }
             }
             (Operation::PauseFor { duration_ms, .. }, Ok(_), _) => self.pause.add(Wait::For(duration_ms), made_at),
+            (Operation::PauseGroup { group, duration_ms: Some(millis), .. }, Ok(_), _) => {
+                self.group_pauses.entry(group).or_default().add(Wait::For(millis), made_at)
+            }
+            (mut operation @ Operation::CancelWholeGroup { .. }, Ok(Written::Cancelled(_, next)), _) => {
+                operation.continue_after(next);
+                self.client.write(QUEUE, operation);
+            }
+            (Operation::CancelWholeGroup { .. }, Ok(Written::Count(_)), _) => {
+                self.cancelling.take().unwrap().into_iter().for_each(|id| self.tasks[id].is_cancelled = true)
+            }
             (Operation::Schedule(change), Ok(Written::Count(count)), _) => match *change {
                 ScheduleChange::Put(ScheduleDefinition { name, .. }, now)
                 | ScheduleChange::Define { definition: ScheduleDefinition { name, .. }, time: now, .. } => {
@@ -203,6 +229,9 @@ impl Run {
         let task = &mut self.tasks[id];
         assert!(task.bounds.have_passed(&self.world), "task {id} starts at {now}, before {:?}", task.bounds);
         assert!(self.pause.have_passed(&self.world), "task {id} starts at {now}, during {:?}", self.pause);
+        let pause = task.group.and_then(|group| self.group_pauses.get(group));
+        assert!(pause.is_none_or(|pause| pause.have_passed(&self.world)), "task {id} starts during {pause:?}");
+        assert!(!task.is_cancelled, "task {id} starts after its cancellation");
         (task.bounds.lease_end, task.leased_at) = (self.earliest_start + LEASE_MS, Some(now));
         self.leases.insert(lease, id);
         self.held.insert(lease, task.bounds.lease_end);
@@ -270,6 +299,17 @@ impl Run {
                 .write(QUEUE, Operation::PauseFor { settings: self.settings(), duration_ms: millis / 3, time }),
             (41..46, true) => self.client.write(RUNS, put(name, PERIOD_MS, time)),
             (46..48, true) => self.client.write(RUNS, delete(name)),
+            (48..58, _) if self.controls_groups => _ = self.add(Some(DOOMED), wait),
+            (58..61, _) if self.controls_groups && self.cancelling.is_none() => {
+                let is_doomed = |id: &usize| self.tasks[*id].is_stored && self.tasks[*id].group == Some(DOOMED);
+                self.cancelling = Some((0..self.tasks.len()).filter(is_doomed).collect());
+                let group = DOOMED.to_owned();
+                self.client.write(QUEUE, Operation::CancelWholeGroup { group, as_of: None, progress: None });
+            }
+            (61..63, _) if self.controls_groups => {
+                let (settings, group, duration_ms) = (self.settings(), name.to_owned(), Some(millis / 3));
+                self.client.write(QUEUE, Operation::PauseGroup { settings, group, duration_ms, time });
+            }
             (roll @ 100.., _) => {
                 let Some((lease, _)) = self.held.pop_first() else { return };
                 match roll {
@@ -309,7 +349,8 @@ impl Run {
             while let Some((lease, _)) = run.held.pop_first() {
                 run.end_lease(Operation::Ack(lease));
             }
-            run.client.pending_writes() == 0 && run.tasks.iter().all(|task| !task.is_stored || task.group == TIMER)
+            let has_ended = |task: &Added| !task.is_stored || task.is_cancelled || task.group == TIMER;
+            run.client.pending_writes() == 0 && run.tasks.iter().all(has_ended)
         });
     }
 
@@ -437,8 +478,11 @@ pub(super) fn run(seed: u64) {
         client: Client::default(),
         is_unordered: seed.is_multiple_of(2),
         has_format_7: false,
+        controls_groups: false,
         tasks: Vec::new(),
         pause: Bounds::default(),
+        group_pauses: BTreeMap::new(),
+        cancelling: None,
         leases: BTreeMap::new(),
         held: BTreeMap::new(),
         earliest_start: 0,
@@ -455,6 +499,7 @@ pub(super) fn run(seed: u64) {
         (1..9).for_each(|seconds| _ = run.add(None, Wait::For(seconds * 1_000)));
     }
     run.upgrade(if seed % 8 < 2 { Request::UseFormat7 } else { Request::UseFormat8 });
+    run.controls_groups = (2..6).contains(&(seed % 8));
     run.act_through_faults(6);
     run.restore(3_000, false);
     (1..nodes).for_each(|number| run.world.add_node(RESTORED + number));

@@ -100,6 +100,7 @@ pub(crate) const GROUP_FILTER: Opt = opt("group", Group);
 pub(crate) const ONE_GROUP: Opt = GROUP_FILTER.needing_value();
 pub(crate) const GROUP_LIMIT: Opt =
     opt("limit", Count(within(1, wrs_storage::protocol::LISTED_GROUPS_MAX as u64, "a whole number from 1 to 100")));
+pub(crate) const PAUSED_GROUPS: Opt = opt("paused", Switch);
 pub(crate) const AS_OF: Opt = opt("asOf", Text);
 pub(crate) const FINISHED: Opt = opt("finished", Switch);
 

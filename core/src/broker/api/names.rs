@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use crate::auth::grant::Grant;
 use crate::auth::tokens::Permissions;
 use crate::base::id::{ChannelId, ConnId};
+use crate::base::name::is_segment;
 use crate::broker::Broker;
 use crate::broker::access::quotas;
 use crate::broker::bus::interface::{AdapterId, Key, Tag};
@@ -15,7 +16,7 @@ use crate::broker::clients::bridge::exports;
 use crate::broker::clients::publishes::{Publisher, Target};
 use crate::broker::router::{BatchOptions, NewMessage};
 use crate::codec::message::Kind;
-use crate::codec::meta::MetaRef;
+use crate::codec::meta::{MetaRef, USER_BYTES_MAX, is_valid_user};
 use crate::context::Cx;
 use crate::model::name::{ChannelName, has_escape};
 use crate::model::refusal::PublishError;
@@ -30,6 +31,15 @@ impl Broker {
     /// The group that a user's tasks count towards if they have none.
     pub(crate) fn group_of_user(&self, user: &str) -> String {
         self.shared.common.group_of_user(user)
+    }
+
+    /// Whether [`Broker::group_of_user`] can return this name.
+    pub(crate) fn can_be_group_of_user(&self, group: &str) -> bool {
+        match self.check_escapes() {
+            // An escape has three bytes.
+            Ok(()) => is_segment(group) && group.len() <= 3 * USER_BYTES_MAX,
+            Err(_) => is_valid_user(group),
+        }
     }
 
     /// After `Access::Create`: whether a publish succeeds without creating the channel, because it has no subscribers and

@@ -13,10 +13,13 @@ use wrs_storage::protocol::{
 use super::acks::Acks;
 use super::{CONFIRM_TIMEOUT, add_time, check_command, encode, not_confirmed, tag};
 use crate::api::problem::Problem;
-use crate::api::queue::{Pause, QueueAction, QueueCall, QueueRequest, as_of_text, dead_position, group_of};
+use crate::api::queue::{
+    Pause, QueueAction, QueueCall, QueueRequest, as_of_text, check_group, dead_position, group_of,
+};
 use crate::api::{Response, Warnings, is_guarded, task_results};
 use crate::auth::grant::Intent;
 use crate::base::id::{ChannelId, ConnId};
+use crate::broker::Broker;
 use crate::broker::bus::interface::Key;
 use crate::model::name::ChannelRef;
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
@@ -78,6 +81,15 @@ const RECORD_SEARCH_STEPS_MAX: u32 = 16;
 const CANCELLED: &str = "Success: the tasks are cancelled.";
 const PAUSED: &str = "Success: the queue is paused.";
 const RETRIED: &str = "Success: the dead letters are ready again.";
+
+/// The group of a user's tasks need not have a name that a publisher could choose. It can still be looked up, paused and resumed.
+fn check_selected_group(broker: &Broker, action: QueueAction, group: &str) -> Result<(), Problem> {
+    let includes_users = matches!(action, QueueAction::ListGroups | QueueAction::Pause | QueueAction::Resume);
+    if includes_users && broker.can_be_group_of_user(group) {
+        return Ok(());
+    }
+    check_group(group).and_then(|()| check_group_escapes(broker, group))
+}
 
 /// Returns the access of a user who may read and cancel their own tasks, and that user.
 fn own_tasks_access(io: &mut Io, principal: &Principal, channel: &ChannelRef) -> Option<(Access, Arc<str>)> {
@@ -290,7 +302,7 @@ impl Requests {
         };
         let mut warnings = Warnings::default();
         let wanted = action.read(request.query(), request.body, &mut warnings)?;
-        wanted.group().map_or(Ok(()), |group| check_group_escapes(io.broker, group))?;
+        wanted.group().map_or(Ok(()), |group| check_selected_group(io.broker, action, group))?;
         if matches!(&wanted, QueueRequest::Lease { acks: Some(acks), .. } if !acks.is_empty()) {
             check_ack_rule(io, request, &principal, &channel)?;
         }

@@ -102,7 +102,10 @@ impl Queue {
             return Ok(Ok(Written::Cancelled(0, progress)));
         }
         self.step_in_group(update, group, Sweep::Discard, progress, |queue, update, offset, mut state| {
+            let is_dead = matches!(state.position, Position::Dead { .. });
             match state.position {
+                // It may have been counted as a dead letter, and those stay.
+                _ if as_of.is_some_and(|as_of| is_dead || state.terms.retried_at > Some(as_of.sequence)) => Ok(false),
                 Position::Leased { .. } => {
                     state.terms.is_cancelled = true;
                     state.put(update, offset).map(|()| false)

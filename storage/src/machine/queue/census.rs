@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use super::group_pauses::with_pauses;
 use super::listing::TaskReader;
 use super::rows::{GroupId, Position, TaskState, read_body, scan_head, state_key};
 use crate::machine::header::Queue;
@@ -20,7 +21,7 @@ use crate::protocol::{ChannelKey, GroupInfo, GroupQuery, LISTED_GROUPS_MAX, Queu
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct GroupTotals {
     /// Format 7 has stored only the digest of an owner, so the name is unknown until the group gets another task.
-    name: Option<String>,
+    pub(super) name: Option<String>,
     pub(super) counts: QueueCounts,
     blocked: u64,
     pub(super) bytes: u64,
@@ -207,6 +208,7 @@ impl TaskReader<'_> {
                 let totals = GroupTotals::read(self.map, self.channel, group)?;
                 return Ok(Vec::from_iter(self.group_info(group, GroupTotals { name: Some(name), ..totals })?));
             }
+            GroupQuery::Paused(limit) => return self.paused_groups(limit.min(LISTED_GROUPS_MAX) as usize),
             GroupQuery::Largest(limit) => limit.min(LISTED_GROUPS_MAX) as usize,
         };
         let mut groups = Vec::new();
@@ -214,6 +216,17 @@ impl TaskReader<'_> {
             let group = GroupId::at_end_of(&key);
             groups.extend(self.group_info(group, GroupTotals::read(self.map, self.channel, group)?)?);
         }
+        Ok(groups)
+    }
+
+    fn paused_groups(&self, limit: usize) -> Result<Vec<GroupInfo>> {
+        let mut groups = Vec::new();
+        for (group, name) in with_pauses(self.map, self.channel, limit)? {
+            let mut totals = GroupTotals::read(self.map, self.channel, group)?;
+            totals.name = totals.name.or(name);
+            groups.extend(self.group_info(group, totals)?.filter(|info| info.is_paused));
+        }
+        groups.sort_by_key(|info| std::cmp::Reverse(info.tasks()));
         Ok(groups)
     }
 

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::groups::Joining;
-use super::rows::{End, Position, TaskState, read_body, state_key};
+use super::rows::{End, Position, StartTerms, TaskState, read_body, state_key};
 use crate::machine::clock::Moment;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
@@ -68,7 +68,9 @@ impl Queue {
             Sweep::Retry => {
                 let task = Joining { offset, due: update.due_now(), sizes: None, identity: None };
                 let position = self.join_group(update, state.extra.group, task)?;
-                self.relink(update, offset, TaskState { attempts: 0, ..state }, position)
+                let retried_at = (update.has_format_8 && state.extra.group.is_some()).then_some(self.sequence);
+                let terms = StartTerms { retried_at, ..state.terms };
+                self.relink(update, offset, TaskState { attempts: 0, terms, ..state }, position)
             }
             Sweep::Discard => self.delete(update, offset, state, End::Cancelled),
         }

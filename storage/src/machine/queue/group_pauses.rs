@@ -35,6 +35,15 @@ struct PauseRow {
     ends: PauseEnds,
     /// The time of its row in the agenda.
     next_step: Option<Due>,
+    /// A group without tasks has its name nowhere else.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "rows::trailing")]
+    name: Option<String>,
+}
+
+/// Returns up to `limit` of the groups that have a pause, and their names. A pause that has just ended may be among them.
+pub(super) fn with_pauses(map: &dyn Map, channel: ChannelKey, limit: usize) -> Result<Vec<(GroupId, Option<String>)>> {
+    let pauses = rows::first::<PauseRow>(map, &Key::table(channel, Table::GroupPauses).all(), limit)?;
+    Ok(pauses.into_iter().map(|(key, row)| (GroupId::at_end_of(&key), row.name)).collect())
 }
 
 fn key(channel: ChannelKey, group: GroupId) -> Key {
@@ -69,13 +78,13 @@ impl Queue {
     pub(in crate::machine) fn pause_group(
         &mut self,
         update: &mut Update,
-        group: GroupId,
+        (group, name): (GroupId, Option<String>),
         end: Option<Due>,
     ) -> Result<Outcome> {
         if end.is_some_and(|end| update.is_due(end)) {
             return Ok(Ok(Written::Done));
         }
-        let new = PauseRow { phase: Phase::Parking(0), ends: PauseEnds::default(), next_step: None };
+        let new = PauseRow { phase: Phase::Parking(0), ends: PauseEnds::default(), next_step: None, name };
         let mut row = match self.pause_row(update.map, update.channel, group)? {
             Some(PauseRow { phase: Phase::Resuming, next_step, .. }) => PauseRow { next_step, ..new },
             Some(row) if row.ends.is_empty() => return Ok(Ok(Written::Done)),

@@ -1,6 +1,7 @@
 //! The leases of a work queue. A lease gives a task to one worker until a deadline. It ends with an ack, a nack, its expiry or the worker's
 //! disconnection, or when the worker gives the task back.
 
+use super::census::GroupTotals;
 use super::errors::{ErrorRoom, ErrorRow};
 use super::groups::group_charge;
 use super::rows::{End, GroupId, IndexRow, LeaseStart, Position, TaskState, body_key, read_bodies, state_key};
@@ -125,8 +126,8 @@ impl Queue {
         update.budget = step_rows();
         let (mut tasks, mut bytes) = (Vec::<Task>::new(), 0);
         while tasks.len() < limit
-            && (tasks.is_empty() || bytes + self.frame_max <= page_bytes() as u64)
-            && self.choose_next(update)?
+            && let Some(next) = self.choose_next(update)?
+            && (tasks.is_empty() || bytes + next.frame_bytes <= page_bytes() as u64)
         {
             tasks.extend(self.lease_first(update, 1, lease_ms, worker)?);
             bytes += tasks.last().map_or(0, |task| task.frame.0.len() as u64);
@@ -288,7 +289,10 @@ impl Queue {
         due: Due,
     ) -> Result<Outcome> {
         let paused = match self.look_up(update, lease)?.valid().map(|state| state.turn_group()) {
-            Ok(Some(group)) => self.pause_group(update, group, Some(due))?,
+            Ok(Some(group)) => {
+                let name = GroupTotals::read(update.map, update.channel, group)?.name;
+                self.pause_group(update, (group, name), Some(due))?
+            }
             Ok(None) => Err(Refusal::NoGroup),
             Err(refusal) => Err(refusal),
         };

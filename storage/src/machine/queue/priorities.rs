@@ -83,9 +83,9 @@ impl Queue {
         update.map.remove(&rank_key(update, offset, state))
     }
 
-    /// Puts the task that must be leased next at the head of the ready index. It returns `false` if there is none, or if parking the
-    /// tasks of paused groups has used up the budget.
-    pub(super) fn choose_next(&mut self, update: &mut Update) -> Result<bool> {
+    /// Puts the task that must be leased next at the head of the ready index, and returns its earlier state. It returns `None` if there
+    /// is no such task, or if parking the tasks of paused groups has used up the budget.
+    pub(super) fn choose_next(&mut self, update: &mut Update) -> Result<Option<TaskState>> {
         while self.counts.ready > 0 && update.budget > 0 {
             let index = update.key(Table::Ready).all();
             let first = rows::first::<u64>(update.map, &index, 1)?.pop();
@@ -100,15 +100,15 @@ impl Queue {
             };
             update.spend(1);
             if !self.park_task(update, offset, state)? {
-                return self.give_turn_to_best(update, (offset, state)).map(|()| true);
+                return self.give_turn_to_best(update, (offset, state)).map(Some);
             }
         }
-        Ok(false)
+        Ok(None)
     }
 
-    fn give_turn_to_best(&mut self, update: &mut Update, head: Stored) -> Result<()> {
+    fn give_turn_to_best(&mut self, update: &mut Update, head: Stored) -> Result<TaskState> {
         if self.grouping.ranked == 0 || !self.can_rank(&head.1) {
-            return Ok(());
+            return Ok(head.1);
         }
         let group = head.1.turn_group().unwrap_or(GroupId::NONE);
         let is_exclusive_possible = self.sharing.is_unordered && group != GroupId::NONE;
@@ -126,7 +126,7 @@ impl Queue {
             }
         }
         if best.1 == head.0 {
-            return Ok(());
+            return Ok(head.1);
         }
 
         let mut best = read(update, best.1)?;
@@ -136,7 +136,7 @@ impl Queue {
             self.exchange(update, read(update, holder)?, best)?;
             best = read(update, best.0)?;
         }
-        self.exchange(update, head, best)
+        self.exchange(update, head, best).map(|()| best.1)
     }
 
     /// Gives the position of `loser` to `winner`, and the reverse.

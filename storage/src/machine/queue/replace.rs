@@ -1,9 +1,11 @@
 //! Debouncing in a work queue: a new task replaces the last one of its group, if that one has never been leased and has the same *identity*
 //! (a digest of the task's name and user). A *timer*, which is a task with a due time of its own, also replaces one that waits again after
-//! a lease. From format 8 on, so does any task but a schedule's run. `successors` handles the tasks that cannot be replaced in place.
+//! a lease. From format 8 on, so does any task but a schedule's run. In an unordered queue, the old task then need not be the last one.
+//! `successors` handles the tasks that cannot be replaced in place.
 
 use super::groups::Replaceable;
 use super::rows::{End, GroupId, Position, TaskState, state_key};
+use super::successors::find_latest;
 use super::unordered;
 use super::waiting::TaskParts;
 use crate::machine::header::Queue;
@@ -39,7 +41,7 @@ impl Queue {
         Ok(Some(task))
     }
 
-    /// Returns the last task that has joined a group, if a task with these terms replaces it.
+    /// Returns the task of a group whose place a task with these terms takes.
     pub(super) fn find_replaced(
         &self,
         update: &Update,
@@ -48,7 +50,13 @@ impl Queue {
         parts: TaskParts,
     ) -> Result<Option<Replaced>> {
         let (Some(group), Some(identity)) = (group, identity) else { return Ok(None) };
-        let Some(task) = self.replaceable(update, group, identity)? else { return Ok(None) };
+        let has_any_place = self.sharing.is_unordered && parts.supersedes(update);
+        let latest = if has_any_place { find_latest(update, group, identity)? } else { None };
+        let task = match latest {
+            Some(offset) => Some(Replaceable { offset, identity }),
+            None => self.replaceable(update, group, identity)?,
+        };
+        let Some(task) = task else { return Ok(None) };
         let is_waiting = |state: TaskState| !matches!(state.position, Position::Leased { .. } | Position::Dead { .. });
         let replaces_retry = |old: TaskState| wait.until().is_some() || parts.supersedes(update) && !old.terms.was_dead;
         match rows::get::<TaskState>(update.map, &state_key(update.channel, task.offset))? {

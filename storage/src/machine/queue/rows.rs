@@ -120,6 +120,9 @@ pub(super) struct StartTerms {
     pub(super) was_dead: bool,
     /// Whether its group was cancelled during its current lease.
     pub(super) is_cancelled: bool,
+    /// The queue's sequence number at which a task with a group was last retried as a dead letter.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "rows::trailing")]
+    pub(super) retried_at: Option<u64>,
 }
 
 /// The part of a task's state that format 7 has added.

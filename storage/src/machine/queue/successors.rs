@@ -27,6 +27,12 @@ fn latest_key(update: &Update, state: &TaskState) -> Option<Key> {
     Some(group.key(update, Table::LatestTasks).with(identity))
 }
 
+/// Returns the offset of the latest task with this group and identity.
+pub(super) fn find_latest(update: &Update, group: GroupId, identity: u128) -> Result<Option<u64>> {
+    let key = group.key(update, Table::LatestTasks).with(short_identity(identity));
+    Ok(rows::get::<Latest>(update.map, &key)?.map(|latest| latest.offset))
+}
+
 /// Shortens an identity to the size that fits into a key.
 pub(super) fn short_identity(identity: u128) -> u64 {
     (identity >> u64::BITS) as u64 ^ identity as u64
@@ -66,8 +72,8 @@ impl TaskState {
 }
 
 impl Queue {
-    /// Supersedes the latest task with the identity of `new`, which does not take its place. If that task waits for a retry, it is deleted.
-    /// Returns when the new task is due.
+    /// Supersedes the latest task with the identity of `new`, which does not take its place. If that task waits for a retry, or if it waits
+    /// and `new` is a timer, it is deleted. Returns when the new task is due.
     pub(super) fn supersede(
         &mut self,
         update: &mut Update,
@@ -75,9 +81,11 @@ impl Queue {
         new: &mut TaskState,
         (is_timer, due): (bool, Due),
     ) -> Result<Due> {
-        let Some(key) = latest_key(update, new) else { return Ok(due) };
-        let latest = match rows::get::<Latest>(update.map, &key)? {
-            Some(latest) => Some(latest.offset),
+        if new.terms.identity.is_none() {
+            return Ok(due);
+        }
+        let latest = match find_latest(update, group, identity)? {
+            Some(offset) => Some(offset),
             // A task from before format 8 is known only as the last one of its group.
             None => self
                 .replaceable(update, group, identity)?
@@ -89,7 +97,9 @@ impl Queue {
             return Ok(due);
         };
         let backoff = match old.position {
-            _ if old.terms.was_dead || !old.has_started() => return Ok(due),
+            _ if old.terms.was_dead => return Ok(due),
+            // The tasks after it in its ordered group may rely on it.
+            _ if !old.has_started() && !is_timer => return Ok(due),
             Position::Dead { .. } => return Ok(due),
             Position::Leased { .. } => {
                 old.terms.identity = new.terms.identity;

@@ -79,7 +79,9 @@ impl Machine {
             (None, GroupQuery::Named(name)) => {
                 GroupList { groups: vec![GroupInfo { name, ..GroupInfo::default() }], is_complete: true, as_of }
             }
-            (None, GroupQuery::Largest(_)) => GroupList { groups: Vec::new(), is_complete: true, as_of },
+            (None, GroupQuery::Largest(_) | GroupQuery::Paused(_)) => {
+                GroupList { groups: Vec::new(), is_complete: true, as_of }
+            }
         })
     }
 }

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use super::cases::{CHANNEL, Store};
 use super::format_7::{EPOCH, grouped, new_tasks, plain, replacing};
-use super::stored_schedules::{put, stored_offer};
+use super::stored_schedules::{define, put, stored_offer};
 use super::{QUEUE, fails_with, keeping, messages, nack};
 use crate::machine::Command;
 use crate::machine::keys::{Key, Space, Table};
+use crate::machine::page::page_bytes;
 use crate::machine::sessions::Outcome;
 use crate::machine::update::STEP_ROWS;
 use crate::mutants::Mutant;
@@ -16,7 +17,7 @@ use crate::protocol::*;
 /// A number of tasks that needs several steps.
 const MANY: usize = 2 * STEP_ROWS + 10;
 
-pub(super) fn with_priorities(mut operation: Operation, priorities: &[i8]) -> Operation {
+pub(crate) fn with_priorities(mut operation: Operation, priorities: &[i8]) -> Operation {
     if let Operation::Append(Append { options: Some(options), .. }) = &mut operation
         && priorities.iter().any(|priority| *priority != 0)
     {
@@ -300,6 +301,38 @@ fn a_newer_run_of_a_schedule_does_not_end_a_running_one() {
 }
 
 #[test]
+fn a_large_task_shortens_only_the_lease_that_reaches_it() {
+    let (mut store, settings) = (Store::in_format_8(), grouped(true, u32::MAX, 0));
+    let mut large = messages(settings, 1, 1);
+    large.messages[0].frame = Blob(vec![0; page_bytes()].into());
+    store.write(with_priorities(new_tasks(large, &[plain(None, Wait::NONE)], None), &[-1])).unwrap();
+    store.add_many(settings, None, 30);
+    store.write(pause("other", None)).unwrap();
+    assert_eq!([20; 3].map(|limit| store.lease(limit).len()), [20, 10, 1]);
+}
+
+#[test]
+fn a_counted_cancellation_of_a_group_spares_dead_letters_that_were_retried_since() {
+    for is_unordered in [false, true] {
+        let (mut store, settings) = (Store::in_format_8(), grouped(is_unordered, u32::MAX, 0));
+        store.add_many(settings, Some("a"), 2 * MANY);
+        while let Some(task) = store.lease(1).pop() {
+            store.write(nack(task.lease, None, true)).unwrap();
+        }
+        store.add_many(settings, Some("a"), 1);
+        let as_of = Some(store.as_of());
+        // The retry has reached only some of them, and two of those are leased.
+        store.write(Operation::Retry(None)).unwrap();
+        let leased = store.lease(3);
+        assert_eq!(store.in_steps(Operation::CancelWholeGroup { group: "a".to_owned(), as_of, progress: None }), 0);
+        for task in leased {
+            store.write(nack(task.lease, Some(0), false)).unwrap();
+        }
+        assert_eq!(store.group("a").tasks(), 2 * MANY as u64);
+    }
+}
+
+#[test]
 fn a_moment_of_another_log_is_refused() {
     let mut store = Store::in_format_8();
     store.add_many(QUEUE, Some("a"), 1);
@@ -316,7 +349,11 @@ fn a_moment_of_another_log_is_refused() {
 #[test]
 #[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn each_mutant_of_the_switch_and_the_steps_fails() {
-    let tests: [(Mutant, fn()); 6] = [
+    let tests: [(Mutant, fn()); 7] = [
+        (
+            Mutant::CancelsRetriedDeadLetters,
+            a_counted_cancellation_of_a_group_spares_dead_letters_that_were_retried_since,
+        ),
         (Mutant::UsesFormat8Early, the_new_rules_wait_for_the_switch),
         (Mutant::NeverVisitsOlderQueues, the_tasks_of_an_idle_queue_are_counted_in_steps),
         (Mutant::CancellationSkipsBetweenSteps, a_cancellation_in_steps_leaves_only_later_tasks),
@@ -354,10 +391,15 @@ fn the_storage_format_is_stable() {
         Operation::CancelAsOf { list: TaskList::Dead, group: Some("a".to_owned()), as_of, progress: None },
         Operation::RetryAsOf { group: None, as_of, progress: None },
         timer,
+        define("s", 2, 1, 9_000),
     ] {
         store.write(operation).unwrap();
         text += &format!("entry {}\n", hex(&store.last_entry));
     }
+    store.add_with_priority(settings, Some("d"), 0).unwrap();
+    let task = store.lease(9).into_iter().find(|task| task.group.as_deref() == Some("d")).unwrap();
+    store.write(nack(task.lease, None, true)).unwrap();
+    store.write(Operation::Retry(None)).unwrap();
     store.reopen();
     for (key, value) in &store.map.rows {
         text += &format!("{} {}\n", hex(key), hex(value));

@@ -9,7 +9,7 @@ mod format_4;
 mod format_5;
 mod format_6;
 pub(crate) mod format_7;
-mod format_8;
+pub(crate) mod format_8;
 mod import;
 mod model;
 mod option_pairs;

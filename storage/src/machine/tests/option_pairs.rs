@@ -81,6 +81,8 @@ struct Model {
     /// When the pause of each group ends.
     pauses: BTreeMap<&'static str, u64>,
     keys: BTreeMap<u128, (u64, StoredTerms, Group)>,
+    /// The dead letters that were retried since the last dialog opened.
+    retried: BTreeSet<u64>,
 }
 
 impl Model {
@@ -139,7 +141,8 @@ impl Model {
     fn add(&mut self, mut new: Known) -> Result<u64, Refusal> {
         let latest = self.latest(&new).map(|offset| (offset, self.tasks[&offset]));
         let waiting = latest.filter(|(_, old)| old.state == State::Waiting);
-        let in_place = waiting.filter(|(offset, _)| self.replaceable.get(&new.group) == Some(offset));
+        let in_place =
+            waiting.filter(|(offset, _)| self.is_unordered || self.replaceable.get(&new.group) == Some(offset));
         if in_place.is_none() && self.is_full(new.group.or(new.owner)) {
             return Err(Refusal::TaskGroupFull);
         }
@@ -152,7 +155,7 @@ impl Model {
         if let Some((offset, _)) = latest {
             self.tasks.get_mut(&offset).unwrap().is_superseded = true;
         }
-        if let Some((offset, old)) = waiting.filter(|(_, old)| in_place.is_some() || old.has_started) {
+        if let Some((offset, old)) = waiting.filter(|(_, old)| in_place.is_some() || old.has_started || new.is_timer) {
             self.tasks.remove(&offset);
             if !new.is_timer {
                 (new.attempts, new.has_started) = (old.attempts, old.has_started);
@@ -204,6 +207,7 @@ impl Model {
     }
 
     fn retry(&mut self, offset: u64) {
+        self.retried.insert(offset);
         self.joined += 1;
         let task = self.tasks.get_mut(&offset).unwrap();
         (task.state, task.attempts, task.due, task.joined) = (State::Waiting, 0, self.now, self.joined);
@@ -364,10 +368,13 @@ impl Run {
         self.store.write(operation).unwrap();
     }
 
-    fn cancel_group(&mut self, group: &'static str) {
-        let operation = Operation::CancelWholeGroup { group: group.to_owned(), as_of: None, progress: None };
+    fn cancel_group(&mut self, group: &'static str, as_of: Option<AsOf>) {
+        let operation = Operation::CancelWholeGroup { group: group.to_owned(), as_of, progress: None };
         let before = self.model.tasks.len();
-        self.model.tasks.retain(|_, task| {
+        self.model.tasks.retain(|offset, task| {
+            if as_of.is_some_and(|as_of| *offset > as_of.end.offset || self.model.retried.contains(offset)) {
+                return true;
+            }
             task.is_cancelled |= task.group == Some(group) && matches!(task.state, State::Leased { .. });
             task.group != Some(group) || task.state != State::Waiting
         });
@@ -416,10 +423,14 @@ impl Run {
                 self.pass(millis);
             }
             82..88 if self.uses(Pause, 100) => self.pause_or_resume(group),
-            88..91 if self.uses(Cancel, 100) => self.cancel_group(group),
-            91..99 if self.uses(Cancel, 100) => match self.dialog.take() {
+            88..91 if self.uses(Cancel, 100) => self.cancel_group(group, None),
+            91..99 if self.uses(Cancel, 100) => match self.dialog.clone().filter(|_| self.rng.chance(70)) {
+                Some((as_of, _)) if self.rng.chance(25) => self.cancel_group(group, Some(as_of)),
                 Some((as_of, counted)) => self.confirm(as_of, &counted),
-                None => self.dialog = Some((self.store.as_of(), self.lists.clone())),
+                None => {
+                    self.dialog = Some((self.store.as_of(), self.lists.clone()));
+                    self.model.retried.clear();
+                }
             },
             99 => self.store.reopen(),
             _ => {}
@@ -450,7 +461,7 @@ impl Run {
             counted.retain(|offset, list| self.lists.get(offset) == Some(list));
         }
 
-        let mut largest = Vec::new();
+        let (mut largest, mut paused) = (Vec::new(), Vec::new());
         for name in GROUPS {
             let [ready, delayed, leased, blocked, dead] =
                 LISTS.map(|list| groups.get(&(Some(name), list as u8)).copied().unwrap_or(0));
@@ -458,11 +469,14 @@ impl Run {
             assert_eq!((info.counts, info.blocked), (QueueCounts { ready, delayed, leased, dead }, blocked));
             let expected = (model.bytes(Some(name)), model.is_full(Some(name)), model.is_paused(Some(name)));
             assert_eq!((info.bytes, info.is_full, info.is_paused), expected);
+            paused.extend(info.is_paused.then(|| info.clone()));
             largest.extend((info.tasks() > 0).then_some(info));
         }
-        let listed = self.store.groups(GroupQuery::Largest(9));
-        assert!(listed.is_sorted_by_key(|info| !info.tasks()) && listed.len() == largest.len());
-        assert!(listed.iter().all(|info| largest.contains(info)));
+        for (query, expected) in [(GroupQuery::Largest(9), largest), (GroupQuery::Paused(9), paused)] {
+            let listed = self.store.groups(query);
+            assert!(listed.is_sorted_by_key(|info| !info.tasks()) && listed.len() == expected.len());
+            assert!(listed.iter().all(|info| expected.contains(info)));
+        }
     }
 
     /// Empties the queue, and checks that no row is left.
@@ -537,6 +551,8 @@ fn each_mutant_fails_a_pair() {
         RetriesSupersededTasks,
         RetriesCancelledTasks,
         KeepsOlderRetries,
+        ReplacesOnlyLastOfGroup,
+        KeepsMovedTimers,
         SuccessorForgetsAttempts,
         SuccessorSkipsBackoff,
         SupersededTasksNeverDie,

@@ -23,7 +23,7 @@ pub(crate) fn put(name: &str, period: u64, now: u64) -> Operation {
 }
 
 /// Defines a schedule with this many bytes of data, from a node whose clock shows 1970. Each quota group has its own queue.
-fn define(name: &str, data_bytes: usize, group: u64, bytes_max: u64) -> Operation {
+pub(super) fn define(name: &str, data_bytes: usize, group: u64, bytes_max: u64) -> Operation {
     let data = (data_bytes > 0).then(|| "1".repeat(data_bytes));
     let queue = if group == 1 { "jobs" } else { "else" }.to_owned();
     let definition = ScheduleDefinition { queue, data, ..definition(name, 10) };

@@ -312,9 +312,33 @@ fn the_largest_groups_are_listed_with_their_counts() {
     assert!(groups[0]["bytes"].as_u64() > groups[1]["bytes"].as_u64());
     assert_eq!(jobs.ok("GET", "/groups?limit=1", "")["data"]["groups"], json!([large]));
     assert_eq!(pick(&jobs.group("absent"), &["group", "tasks", "bytes"]), json!(["absent", 0, 0]));
-    for mistake in ["limit=0", "limit=101", "group=", "name=large"] {
+    for mistake in ["limit=0", "limit=101", "group=", "name=large", "group=large&paused=true"] {
         assert!(jobs.error("GET", &format!("/groups?{mistake}")).starts_with("400"), "{mistake}");
     }
+}
+
+#[test]
+fn paused_groups_are_listed_even_without_tasks() {
+    let mut jobs = Jobs::new(json!({}));
+    jobs.add_lines("group=running", 2);
+    jobs.add_lines("group=small", 1);
+    for group in ["empty", "small"] {
+        jobs.ok("POST", &format!("/pause?group={group}"), "");
+    }
+    let listed = jobs.ok("GET", "/groups?paused=true", "")["data"]["groups"].take();
+    assert_eq!(texts(listed.as_array().unwrap(), "group"), ["small", "empty"]);
+}
+
+#[test]
+fn a_user_whose_id_is_no_valid_group_can_be_looked_up_paused_and_resumed() {
+    let mut jobs = named(&json!({"ordered": false}));
+    let (user, group) = (jobs.app.jwt("josé o", &json!({})), "jos%C3%A9%20o");
+    jobs.publish_everywhere(&user, &json!({}));
+    jobs.ok("POST", &format!("/pause?group={group}"), "");
+    assert_eq!(pick(&jobs.group(group), &["group", "blocked", "paused"]), json!(["josé o", 3, true]));
+    jobs.ok("POST", &format!("/resume?group={group}"), "");
+    assert_eq!(jobs.group(group)["ready"], 3);
+    assert_eq!(jobs.error("POST", "/pause?group=a%0Ab"), "400 malformed");
 }
 
 #[test]
