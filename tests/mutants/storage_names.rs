@@ -349,6 +349,8 @@ pub enum Mutant {
     ReplacesOnlyLastOfGroup,
     /// A moved timer still fires, unless it is the last of its ordered group.
     KeepsMovedTimers,
+    /// After a failure, each edit moves a task to the end of its ordered group.
+    EditsPostponeRetries,
     /// A counted cancellation of a group deletes the dead letters that were retried since.
     CancelsRetriedDeadLetters,
     /// A replacement starts with no attempts.

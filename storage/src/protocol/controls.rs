@@ -6,7 +6,16 @@ use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 
-use super::AsOf;
+use super::Cursor;
+
+/// The moment at which a queue's tasks were counted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AsOf {
+    /// The cursor of the newest task.
+    pub end: Cursor,
+    /// The queue's sequence number, which increases whenever a task enters a state.
+    pub sequence: u64,
+}
 
 /// The limits on the start of new leases.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]

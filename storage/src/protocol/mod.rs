@@ -35,7 +35,7 @@ pub use append::{
 };
 pub use blob::Blob;
 pub use controls::{
-    Failure, LeaseLimits, Offer, Offered, Overdue, QueueActivity, QueueTotals, Rate, RunOffer, Settlement,
+    AsOf, Failure, LeaseLimits, Offer, Offered, Overdue, QueueActivity, QueueTotals, Rate, RunOffer, Settlement,
 };
 pub use import::{Import, ImportedBatch, ImportedKey, ImportedState};
 pub use messages::{Message, Messages};
@@ -53,7 +53,7 @@ pub use schedules::{
     Deferral, SCHEDULES_MAX, ScheduleChange, ScheduleDefinition, SchedulePosition, ScheduleQuery, StoredSchedule,
 };
 pub use strict_keys::{KEY_AGE_MS, KEYS_MAX, NumberedKeys, PublisherRecord, SEQUENCE_LEAD_MAX, StrictKeys, Verdict};
-pub use task_groups::{AsOf, GroupInfo, GroupList, GroupQuery, LISTED_GROUPS_MAX, PAUSED_GROUPS_MAX};
+pub use task_groups::{GroupInfo, GroupList, GroupQuery, LISTED_GROUPS_MAX, PAUSED_GROUPS_MAX};
 pub use task_records::{Ending, Execution, TakeDetails, TaskRecordTotals, TaskResult, task_record_budget};
 pub use tasks::{
     Cancellation, DeadReason, GroupRun, LastRun, ListPosition, Placement, QueueCounts, QueueOptions, QueueStats,

@@ -1,22 +1,13 @@
-//! What a work queue reports about its task groups, and the moment that limits a bulk operation. All of it needs storage format 8.
+//! What a work queue reports about its task groups. All of it needs storage format 8.
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cursor, QueueCounts};
+use super::QueueCounts;
 
 /// The most groups of one queue that can be paused at a time.
 pub const PAUSED_GROUPS_MAX: u32 = 10_000;
 /// The most groups in one [`GroupList`].
 pub const LISTED_GROUPS_MAX: u32 = 100;
-
-/// The moment at which a queue's tasks were counted.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct AsOf {
-    /// The cursor of the newest task.
-    pub end: Cursor,
-    /// The queue's sequence number, which increases whenever a task enters a state.
-    pub sequence: u64,
-}
 
 /// The groups that a request asks for.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -301,7 +301,7 @@ impl Run {
             (46..48, true) => self.client.write(RUNS, delete(name)),
             (48..58, _) if self.controls_groups => _ = self.add(Some(DOOMED), wait),
             (58..61, _) if self.controls_groups && self.cancelling.is_none() => {
-                let is_doomed = |id: &usize| self.tasks[*id].is_stored && self.tasks[*id].group == Some(DOOMED);
+                let is_doomed = |id: &usize| self.tasks[*id].group == Some(DOOMED);
                 self.cancelling = Some((0..self.tasks.len()).filter(is_doomed).collect());
                 let group = DOOMED.to_owned();
                 self.client.write(QUEUE, Operation::CancelWholeGroup { group, as_of: None, progress: None });

@@ -7,7 +7,6 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::group_pauses::with_pauses;
 use super::listing::TaskReader;
 use super::rows::{GroupId, Position, TaskState, read_body, scan_head, state_key};
 use crate::machine::header::Queue;
@@ -219,18 +218,7 @@ impl TaskReader<'_> {
         Ok(groups)
     }
 
-    fn paused_groups(&self, limit: usize) -> Result<Vec<GroupInfo>> {
-        let mut groups = Vec::new();
-        for (group, name) in with_pauses(self.map, self.channel, limit)? {
-            let mut totals = GroupTotals::read(self.map, self.channel, group)?;
-            totals.name = totals.name.or(name);
-            groups.extend(self.group_info(group, totals)?.filter(|info| info.is_paused));
-        }
-        groups.sort_by_key(|info| std::cmp::Reverse(info.tasks()));
-        Ok(groups)
-    }
-
-    fn group_info(&self, group: GroupId, totals: GroupTotals) -> Result<Option<GroupInfo>> {
+    pub(super) fn group_info(&self, group: GroupId, totals: GroupTotals) -> Result<Option<GroupInfo>> {
         let is_full = self.queue.is_group_full(totals.tasks(), totals.bytes, 0);
         let GroupTotals { name: Some(name), counts, blocked, bytes } = totals else { return Ok(None) };
         let pause = self.queue.group_pause(self.map, self.channel, group)?;

@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::census::{GroupTotals, members};
+use super::listing::TaskReader;
 use super::rows::{EXCLUSIVE, GroupId, PARKED, Position, TaskState, state_key};
 use crate::machine::header::{PauseEnds, Queue};
 use crate::machine::keys::{self, Key, Table};
@@ -15,7 +16,7 @@ use crate::machine::rows;
 use crate::machine::sessions::Outcome;
 use crate::machine::update::Update;
 use crate::machine::wall_clock::Due;
-use crate::protocol::{ChannelKey, PAUSED_GROUPS_MAX, Refusal, Written};
+use crate::protocol::{ChannelKey, GroupInfo, PAUSED_GROUPS_MAX, Refusal, Written};
 
 /// The time in the agenda of a pause whose work is unfinished.
 const AT_ONCE: Due = Due(0);
@@ -38,12 +39,6 @@ struct PauseRow {
     /// A group without tasks has its name nowhere else.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "rows::trailing")]
     name: Option<String>,
-}
-
-/// Returns up to `limit` of the groups that have a pause, and their names. A pause that has just ended may be among them.
-pub(super) fn with_pauses(map: &dyn Map, channel: ChannelKey, limit: usize) -> Result<Vec<(GroupId, Option<String>)>> {
-    let pauses = rows::first::<PauseRow>(map, &Key::table(channel, Table::GroupPauses).all(), limit)?;
-    Ok(pauses.into_iter().map(|(key, row)| (GroupId::at_end_of(&key), row.name)).collect())
 }
 
 fn key(channel: ChannelKey, group: GroupId) -> Key {
@@ -198,5 +193,21 @@ impl Queue {
             self.relink(update, offset, state, ready)?;
         }
         Ok(true)
+    }
+}
+
+impl TaskReader<'_> {
+    /// Returns up to `limit` of the paused groups, the largest of them first.
+    pub(super) fn paused_groups(&self, limit: usize) -> Result<Vec<GroupInfo>> {
+        let mut groups = Vec::new();
+        for (key, row) in rows::first::<PauseRow>(self.map, &Key::table(self.channel, Table::GroupPauses).all(), limit)?
+        {
+            let group = GroupId::at_end_of(&key);
+            let mut totals = GroupTotals::read(self.map, self.channel, group)?;
+            totals.name = totals.name.or(row.name);
+            groups.extend(self.group_info(group, totals)?.filter(|info| info.is_paused));
+        }
+        groups.sort_by_key(|info| std::cmp::Reverse(info.tasks()));
+        Ok(groups)
     }
 }

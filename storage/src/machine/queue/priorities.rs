@@ -12,7 +12,7 @@
 //! Any other task has priority 0, and reaches the head of the ready index before every negative one of its group. A queue without
 //! priorities therefore has no such rows.
 
-use super::rows::{EXCLUSIVE, GroupId, PARKED, Position, TaskState, read_body, state_key};
+use super::rows::{EXCLUSIVE, GroupId, PARKED, Position, Stored, TaskState, read_body, state_key};
 use super::unordered;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
@@ -22,9 +22,6 @@ use crate::machine::update::Update;
 
 /// The lower bits of a rank are an offset. The priority is above them, and then [`EXCLUSIVE`].
 const OFFSET_BITS: u32 = 55;
-
-/// A task's offset and its state.
-pub(super) type Stored = (u64, TaskState);
 
 /// Returns a number that is lower for the task that runs first.
 fn rank(offset: u64, state: &TaskState) -> u64 {

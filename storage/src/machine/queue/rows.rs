@@ -7,7 +7,6 @@ use std::ops::Range;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::successors::unset_latest;
 use crate::machine::clock::Moment;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
@@ -101,6 +100,9 @@ pub(super) struct TaskState {
     #[serde(skip_serializing, deserialize_with = "rows::trailing_or_default")]
     pub(super) terms: StartTerms,
 }
+
+/// A task's offset and its state.
+pub(super) type Stored = (u64, TaskState);
 
 /// The part of a task's state that format 8 has added. It decides when the task starts, and whether it starts again.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -578,7 +580,7 @@ impl Queue {
         self.unlink_with_state(update, offset, &state)?;
         self.uncount(update, offset, &state)?;
         self.remove_from_census(update, offset, &state)?;
-        unset_latest(update, offset, &state)?;
+        state.unset_latest(update, offset)?;
         self.remove_error(update, offset, &mut state)?;
         update.map.remove(&state_key(update.channel, offset))?;
         update.map.remove(&body_key(update.channel, offset))?;

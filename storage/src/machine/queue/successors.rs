@@ -47,18 +47,18 @@ pub(super) fn set_latest(update: &mut Update, offset: u64, state: &TaskState, is
     latest_key(update, state).map_or(Ok(()), |key| update.put(&key, &Latest { offset, is_timer }))
 }
 
-/// Removes the row that names a task as the latest, if it is that.
-#[inline]
-pub(super) fn unset_latest(update: &mut Update, offset: u64, state: &TaskState) -> Result<()> {
-    match latest_key(update, state) {
-        Some(key) if rows::get::<Latest>(update.map, &key)?.is_some_and(|latest| latest.offset == offset) => {
-            update.map.remove(&key)
-        }
-        _ => Ok(()),
-    }
-}
-
 impl TaskState {
+    /// Removes the row that names the task as the latest, if it is that.
+    #[inline]
+    pub(super) fn unset_latest(&self, update: &mut Update, offset: u64) -> Result<()> {
+        match latest_key(update, self) {
+            Some(key) if rows::get::<Latest>(update.map, &key)?.is_some_and(|latest| latest.offset == offset) => {
+                update.map.remove(&key)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Whether the task has been leased, or has replaced one that has.
     pub(super) fn has_started(&self) -> bool {
         self.leases > 0 || self.terms.has_inherited
@@ -98,8 +98,8 @@ impl Queue {
         };
         let backoff = match old.position {
             _ if old.terms.was_dead => return Ok(due),
-            // The tasks after it in its ordered group may rely on it.
-            _ if !old.has_started() && !is_timer => return Ok(due),
+            // Its successor joins the end of an ordered group, so continuous edits would keep the work from ever running.
+            _ if old.leases == 0 && !is_timer => return Ok(due),
             Position::Dead { .. } => return Ok(due),
             Position::Leased { .. } => {
                 old.terms.identity = new.terms.identity;
@@ -142,7 +142,7 @@ impl Queue {
             }
         }
         if is_dead && update.has_format_8 {
-            unset_latest(update, offset, &state)?;
+            state.unset_latest(update, offset)?;
             state.terms.was_dead |= state.terms.identity.take().is_some();
             self.sequence += 1;
             state.extra.entered_at = self.sequence;

@@ -11,8 +11,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::groups::Replaceable;
-use super::priorities::Stored;
-use super::rows::{EXCLUSIVE, GroupId, Position, TaskState, state_key};
+use super::rows::{EXCLUSIVE, GroupId, Position, Stored, TaskState, state_key};
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
 use crate::machine::map::{Map, Result};

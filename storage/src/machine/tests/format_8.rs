@@ -241,6 +241,25 @@ fn continuous_edits_do_not_postpone_a_task_with_a_priority() {
 }
 
 #[test]
+fn continuous_edits_do_not_postpone_a_task_that_has_failed() {
+    for is_unordered in [false, true] {
+        let (mut store, settings) = (Store::in_format_8(), grouped(is_unordered, 1, 0));
+        let edit = |identity| (Some("a"), Terms { wait: Wait::For(300), identity: Some(identity) });
+        store.add_tasks(settings, &[replacing("a", Wait::NONE)]).unwrap();
+        let lease = store.lease(1)[0].lease;
+        store.write(nack(lease, None, false)).unwrap();
+        let (identity, mut runs) = (replacing("a", Wait::NONE).1.identity.unwrap(), 0);
+        for _ in 0..30 {
+            // The two kinds of edit get odd and even offsets.
+            store.add_tasks(settings, &[edit(identity + (1 << 8)), edit(identity)]).unwrap();
+            store.pass(100);
+            runs += store.work(9).into_iter().filter(|offset| offset % 2 == 1).count();
+        }
+        assert!(runs >= 5, "{runs}");
+    }
+}
+
+#[test]
 fn a_record_has_the_priority() {
     let mut store = Store::in_format_8();
     let Ok(Written::Appended(task)) = store.add_with_priority(keeping(9_000), None, -7) else { panic!() };
@@ -349,7 +368,8 @@ fn a_moment_of_another_log_is_refused() {
 #[test]
 #[ignore = "needs the copy with mutants: scripts/test-long mutants"]
 fn each_mutant_of_the_switch_and_the_steps_fails() {
-    let tests: [(Mutant, fn()); 7] = [
+    let tests: [(Mutant, fn()); 8] = [
+        (Mutant::EditsPostponeRetries, continuous_edits_do_not_postpone_a_task_that_has_failed),
         (
             Mutant::CancelsRetriedDeadLetters,
             a_counted_cancellation_of_a_group_spares_dead_letters_that_were_retried_since,

@@ -62,6 +62,8 @@ struct Known {
     /// Its place in an ordered group.
     joined: u64,
     attempts: u32,
+    was_leased: bool,
+    /// Whether it was leased, or has inherited from a task that was.
     has_started: bool,
     is_superseded: bool,
     is_cancelled: bool,
@@ -155,7 +157,7 @@ impl Model {
         if let Some((offset, _)) = latest {
             self.tasks.get_mut(&offset).unwrap().is_superseded = true;
         }
-        if let Some((offset, old)) = waiting.filter(|(_, old)| in_place.is_some() || old.has_started || new.is_timer) {
+        if let Some((offset, old)) = waiting.filter(|(_, old)| in_place.is_some() || old.was_leased || new.is_timer) {
             self.tasks.remove(&offset);
             if !new.is_timer {
                 (new.attempts, new.has_started) = (old.attempts, old.has_started);
@@ -285,6 +287,7 @@ impl Run {
             due: self.model.due(wait),
             joined: 0,
             attempts: 0,
+            was_leased: false,
             has_started: false,
             is_superseded: false,
             is_cancelled: false,
@@ -306,7 +309,10 @@ impl Run {
             assert!(better.is_none(), "{task:?} passes {better:?}");
             assert_eq!((attempt, priority), (task.attempts + 1, task.priority));
             let state = State::Leased { lease, expires: model.now + LEASE_MS + 1 };
-            model.tasks.insert(lease.task.offset, Known { state, attempts: attempt, has_started: true, ..task });
+            model.tasks.insert(
+                lease.task.offset,
+                Known { state, attempts: attempt, was_leased: true, has_started: true, ..task },
+            );
         }
     }
 
