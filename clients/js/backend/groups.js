@@ -59,11 +59,12 @@ export async function control(http, queue, action, group, body) {
 export async function cancelGroup(http, queue, group) {
   const path = channelPath(queue, 'tasks', 'all', 'cancel');
   const inOneRequest = () =>
-    http.send('POST', withQuery(path, { group }), undefined, { needs: 'data' }).catch((error) => {
+    http.send('POST', withQuery(path, { group }), undefined, { needs: 'data', isBulk: true }).catch((error) => {
       if (!mayNeedUpgrade(relayError(error))) throw error;
     });
   try {
-    const response = await http.retry(inOneRequest);
+    // A second attempt would not count the tasks that the first has deleted.
+    const response = await http.retry(inOneRequest, { repeatable: false });
     if (response) return response.data.count;
     const count = await cancelByState(http, path, group);
     warn(

@@ -24,6 +24,8 @@ export { RelayError };
 
 // The server gives up on its storage and on other nodes after 10 seconds.
 const RESPONSE_SECONDS = 15;
+// The server responds to a change of many tasks only after its last step.
+const BULK_SECONDS = 600;
 const PROBE_SECONDS = 5;
 const BACKOFF_SECONDS_MIN = 0.1;
 const BACKOFF_SECONDS_MAX = 5;
@@ -149,9 +151,10 @@ export class Http {
   /**
    * Makes one attempt, and returns the body of the response. `stop` abandons it. Warnings that match `expected` are not logged.
    * `inLoop` makes a proxy's responses during an outage temporary.
-   * @param {string} method @param {string} path @param {unknown} [body] @param {{ key?: string, stop?: AbortSignal, timeout?: number, expected?: RegExp, needs?: Needs, inLoop?: boolean }} [options]
+   * @param {string} method @param {string} path @param {unknown} [body] @param {{ key?: string, stop?: AbortSignal, timeout?: number, isBulk?: boolean, expected?: RegExp, needs?: Needs, inLoop?: boolean }} [options]
    */
-  async send(method, path, body, { key, stop, timeout = RESPONSE_SECONDS, expected, needs = 'success', inLoop } = {}) {
+  async send(method, path, body, options = {}) {
+    const { key, stop, timeout = RESPONSE_SECONDS, isBulk, expected, needs = 'success', inLoop } = options;
     const index = this.#current;
     const { url } = this.#endpoints[index];
     const json = body instanceof JsonText ? body.text : body === undefined ? body : toJson(body);
@@ -159,7 +162,7 @@ export class Http {
     if (body instanceof JsonLines) headers = { ...headers, 'content-type': 'application/x-ndjson' };
     const exchange = this.#endpoints[index].open({ method, path, headers, body: json });
     const close = closerOf(exchange, stop);
-    const silenceSeconds = Math.min(timeout, RESPONSE_SECONDS);
+    const silenceSeconds = isBulk ? BULK_SECONDS : Math.min(timeout, RESPONSE_SECONDS);
     const size = Buffer.byteLength(json ?? '');
     const uploadSeconds = this.#uploadRate.secondsFor(size);
     const startedAt = now();

@@ -84,6 +84,11 @@ test('during an upgrade, a group is cancelled by state', async () => {
   }
 });
 
+test('a cancel with an unknown outcome fails, because a retry would count too few tasks', async () => {
+  const { relay } = scripted([problem(504, 'not-confirmed', 'No.'), success({ count: 1 })]);
+  await assert.rejects(relay.cancelGroup('jobs:a', 'a'), { status: 504 });
+});
+
 test('a task is released if its group cannot be paused', async () => {
   for (const refusal of [...UPGRADES, [429, 'too-many-paused-groups', 'No.']]) {
     const leased = success([{ lease: 'l', cursor: 'a-1', attempt: 1 }]);

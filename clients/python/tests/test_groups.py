@@ -142,6 +142,14 @@ def test_during_an_upgrade_a_group_is_cancelled_by_state(
     assert (states, "Upgrade all nodes" in caplog.text) == ([None, None, "blocked", "delayed", "ready"], True)
 
 
+def test_a_cancel_waits_for_its_steps_and_never_returns_the_count_of_a_retry() -> None:
+    with respx.mock, Relay(URL) as relay:
+        route = respx.post().mock(side_effect=[httpx.ReadTimeout("slow"), success({"count": 1})])
+        with pytest.raises(RelayError) as raised:
+            relay.cancel_group("jobs:a", "a")
+        assert (raised.value.is_uncertain, route.calls[0].request.extensions["timeout"]["read"]) == (True, 600)
+
+
 @both_clients
 def test_a_handler_pauses_its_group(wrs: Server, kind: Kind, caplog: pytest.LogCaptureFixture) -> None:
     queue = unordered(wrs)

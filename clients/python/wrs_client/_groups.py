@@ -8,6 +8,9 @@ from ._errors import RelayError
 from ._http import Http, channel_path, log, present
 from ._responses import confirmation, ignored_option, may_need_upgrade
 
+# The server responds to a cancel only after its last step.
+CANCEL_SECONDS = 600
+
 
 @dataclass(frozen=True, kw_only=True)
 class GroupInfo:
@@ -70,14 +73,16 @@ async def cancel_group(http: Http, queue: str, group: str) -> int:
 
     async def in_one_request() -> int | None:
         try:
-            return int((await http.send("POST", _with_query(path, group=group), needs="data"))["data"]["count"])
+            response = await http.send("POST", _with_query(path, group=group), needs="data", timeout=CANCEL_SECONDS)
+            return int(response["data"]["count"])
         except RelayError as error:
             if not may_need_upgrade(error):
                 raise
             return None
 
     try:
-        count = await http.retry(in_one_request)
+        # A second attempt would not count the tasks that the first has deleted.
+        count = await http.retry(in_one_request, repeatable=False)
         if count is None:
             count = await _cancel_by_state(http, path, group)
             log.warning(

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::QueueCounts;
+use super::{AsOf, QueueCounts};
 
 /// The most groups of one queue that can be paused at a time.
 pub const PAUSED_GROUPS_MAX: u32 = 10_000;

@@ -76,6 +76,9 @@ async fn upgrade(stage: &Stage) -> Check {
             let is_gated = response.status == 503 && text(&response.body["detail"]).contains("older version");
             ensure!(is_gated, "{line} got {response:?} with {node} upgraded nodes");
         }
+        let schedule = r#"{"queue":"jobs:a","cron":"0 0 1 1 *"}"#;
+        let response = stage.manage(stage.any_server(), "PUT /schedules/a@b", schedule).response(TIMEOUT).await;
+        ensure!(response.status == 503, "a schedule with a new name got {response:?} with {node} upgraded nodes");
         ensure!(stage.call("POST /messages", &batch.to_string()).await?["failed"] == 0, "a task was refused");
         stage.fail(node, Failure::Kill, 0);
         restart(stage, node).await?;
