@@ -85,6 +85,7 @@ def test_a_group_is_paused_listed_and_resumed(wrs: Server, kind: Kind) -> None:
     ]
     assert groups.is_complete and groups[0].paused_until / 1000 == pytest.approx(time.time() + 600, abs=20)
     assert [*wrs.relay.groups(queue, limit=1), *wrs.relay.groups(queue, group=7)] == groups
+    assert wrs.relay.groups(queue, paused=True) == [group for group in groups if group.is_paused]
     assert [task["group"] for task in lease(wrs, queue)] == ["7"]
     call(kind, wrs, "resume", queue, group="a+b")
     assert [task["group"] for task in lease(wrs, queue)] == ["a+b", "a+b"]
@@ -139,6 +140,14 @@ def test_during_an_upgrade_a_group_is_cancelled_by_state(
         assert relay.cancel_group("jobs:a", "a") == 7
         states = [each.request.url.params.get("state") for each in route.calls]
     assert (states, "Upgrade all nodes" in caplog.text) == ([None, None, "blocked", "delayed", "ready"], True)
+
+
+def test_a_cancel_waits_for_its_steps_and_never_returns_the_count_of_a_retry() -> None:
+    with respx.mock, Relay(URL) as relay:
+        route = respx.post().mock(side_effect=[httpx.ReadTimeout("slow"), success({"count": 1})])
+        with pytest.raises(RelayError) as raised:
+            relay.cancel_group("jobs:a", "a")
+        assert (raised.value.is_uncertain, route.calls[0].request.extensions["timeout"]["read"]) == (True, 600)
 
 
 @both_clients

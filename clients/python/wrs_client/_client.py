@@ -24,6 +24,7 @@ from ._values import (
     optional,
     to_count,
     to_finite_seconds,
+    to_flag,
     to_id,
     to_list,
     to_seconds,
@@ -225,13 +226,20 @@ class Client:
     async def cancel_group(self, queue: str, group: Id) -> int:
         """Deletes the waiting tasks of a group, and returns their number. A running task may finish, but never starts again.
 
+        It waits up to 10 minutes, and is not retried after an unknown outcome, because the number would then be too low.
         Dead letters stay. Until all nodes run wrs 0.12, a running task is still retried, and the call logs a warning.
         """
         return await cancel_group(self._http, queue, to_id("group", group))
 
-    async def groups(self, queue: str, *, limit: int | None = None, group: Id = ALL_GROUPS) -> Groups:
-        """Returns the `limit` groups with the most tasks, by default 20 and at most 100. With `group`, the list has exactly that one."""
-        return await load_groups(self._http, queue, optional(to_count, "limit", limit), _selected(group))
+    async def groups(
+        self, queue: str, *, limit: int | None = None, group: Id = ALL_GROUPS, paused: bool = False
+    ) -> Groups:
+        """Returns the `limit` groups with the most tasks, by default 20 and at most 100. With `group`, the list has exactly that one.
+
+        With `paused`, it has paused groups instead, even those without tasks.
+        """
+        count = optional(to_count, "limit", limit)
+        return await load_groups(self._http, queue, count, _selected(group), paused=to_flag("paused", paused))
 
     async def pause(self, queue: str, seconds: Duration | None = None, *, group: Id = ALL_GROUPS) -> None:
         """Starts no further task of a queue, or of one `group`, until `resume` or for `seconds`.

@@ -2,11 +2,14 @@
 
 from dataclasses import dataclass
 from typing import Any
-from urllib.parse import urlencode
+from urllib.parse import quote, urlencode
 
 from ._errors import RelayError
 from ._http import Http, channel_path, log, present
 from ._responses import confirmation, ignored_option, may_need_upgrade
+
+# The server responds to a cancel only after its last step.
+CANCEL_SECONDS = 600
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -35,8 +38,8 @@ class Groups(list[GroupInfo]):
     """False while the server still counts the tasks that an older release has stored."""
 
 
-async def load_groups(http: Http, queue: str, limit: int | None, group: str | None) -> Groups:
-    path = _with_query(channel_path(queue, "groups"), limit=limit, group=group)
+async def load_groups(http: Http, queue: str, limit: int | None, group: str | None, *, paused: bool) -> Groups:
+    path = _with_query(channel_path(queue, "groups"), limit=limit, group=group, paused="true" if paused else None)
     try:
         data = (await http.request("GET", path, needs="data"))["data"]
     except RelayError as error:
@@ -70,14 +73,16 @@ async def cancel_group(http: Http, queue: str, group: str) -> int:
 
     async def in_one_request() -> int | None:
         try:
-            return int((await http.send("POST", _with_query(path, group=group), needs="data"))["data"]["count"])
+            response = await http.send("POST", _with_query(path, group=group), needs="data", timeout=CANCEL_SECONDS)
+            return int(response["data"]["count"])
         except RelayError as error:
             if not may_need_upgrade(error):
                 raise
             return None
 
     try:
-        count = await http.retry(in_one_request)
+        # A second attempt would not count the tasks that the first has deleted.
+        count = await http.retry(in_one_request, repeatable=False)
         if count is None:
             count = await _cancel_by_state(http, path, group)
             log.warning(
@@ -106,4 +111,6 @@ async def _cancel_by_state(http: Http, path: str, group: str) -> int:
 
 
 def _with_query(path: str, **parameters: object) -> str:
-    return f"{path}?{query}" if (query := urlencode(present(parameters))) else path
+    # The server refuses a plus sign for the space in a user's id.
+    query = urlencode(present(parameters), quote_via=quote)
+    return f"{path}?{query}" if query else path

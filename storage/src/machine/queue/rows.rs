@@ -7,7 +7,6 @@ use std::ops::Range;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::successors::unset_latest;
 use crate::machine::clock::Moment;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
@@ -102,6 +101,9 @@ pub(super) struct TaskState {
     pub(super) terms: StartTerms,
 }
 
+/// A task's offset and its state.
+pub(super) type Stored = (u64, TaskState);
+
 /// The part of a task's state that format 8 has added. It decides when the task starts, and whether it starts again.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct StartTerms {
@@ -120,6 +122,9 @@ pub(super) struct StartTerms {
     pub(super) was_dead: bool,
     /// Whether its group was cancelled during its current lease.
     pub(super) is_cancelled: bool,
+    /// The queue's sequence number at which a task with a group was last retried as a dead letter.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "rows::trailing")]
+    pub(super) retried_at: Option<u64>,
 }
 
 /// The part of a task's state that format 7 has added.
@@ -575,7 +580,7 @@ impl Queue {
         self.unlink_with_state(update, offset, &state)?;
         self.uncount(update, offset, &state)?;
         self.remove_from_census(update, offset, &state)?;
-        unset_latest(update, offset, &state)?;
+        state.unset_latest(update, offset)?;
         self.remove_error(update, offset, &mut state)?;
         update.map.remove(&state_key(update.channel, offset))?;
         update.map.remove(&body_key(update.channel, offset))?;
