@@ -20,7 +20,7 @@ use crate::protocol::{ChannelKey, GroupInfo, GroupQuery, LISTED_GROUPS_MAX, Queu
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct GroupTotals {
     /// Format 7 has stored only the digest of an owner, so the name is unknown until the group gets another task.
-    name: Option<String>,
+    pub(super) name: Option<String>,
     pub(super) counts: QueueCounts,
     blocked: u64,
     pub(super) bytes: u64,
@@ -207,6 +207,7 @@ impl TaskReader<'_> {
                 let totals = GroupTotals::read(self.map, self.channel, group)?;
                 return Ok(Vec::from_iter(self.group_info(group, GroupTotals { name: Some(name), ..totals })?));
             }
+            GroupQuery::Paused(limit) => return self.paused_groups(limit.min(LISTED_GROUPS_MAX) as usize),
             GroupQuery::Largest(limit) => limit.min(LISTED_GROUPS_MAX) as usize,
         };
         let mut groups = Vec::new();
@@ -217,7 +218,7 @@ impl TaskReader<'_> {
         Ok(groups)
     }
 
-    fn group_info(&self, group: GroupId, totals: GroupTotals) -> Result<Option<GroupInfo>> {
+    pub(super) fn group_info(&self, group: GroupId, totals: GroupTotals) -> Result<Option<GroupInfo>> {
         let is_full = self.queue.is_group_full(totals.tasks(), totals.bytes, 0);
         let GroupTotals { name: Some(name), counts, blocked, bytes } = totals else { return Ok(None) };
         let pause = self.queue.group_pause(self.map, self.channel, group)?;

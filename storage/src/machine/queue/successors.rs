@@ -27,6 +27,12 @@ fn latest_key(update: &Update, state: &TaskState) -> Option<Key> {
     Some(group.key(update, Table::LatestTasks).with(identity))
 }
 
+/// Returns the offset of the latest task with this group and identity.
+pub(super) fn find_latest(update: &Update, group: GroupId, identity: u128) -> Result<Option<u64>> {
+    let key = group.key(update, Table::LatestTasks).with(short_identity(identity));
+    Ok(rows::get::<Latest>(update.map, &key)?.map(|latest| latest.offset))
+}
+
 /// Shortens an identity to the size that fits into a key.
 pub(super) fn short_identity(identity: u128) -> u64 {
     (identity >> u64::BITS) as u64 ^ identity as u64
@@ -41,18 +47,18 @@ pub(super) fn set_latest(update: &mut Update, offset: u64, state: &TaskState, is
     latest_key(update, state).map_or(Ok(()), |key| update.put(&key, &Latest { offset, is_timer }))
 }
 
-/// Removes the row that names a task as the latest, if it is that.
-#[inline]
-pub(super) fn unset_latest(update: &mut Update, offset: u64, state: &TaskState) -> Result<()> {
-    match latest_key(update, state) {
-        Some(key) if rows::get::<Latest>(update.map, &key)?.is_some_and(|latest| latest.offset == offset) => {
-            update.map.remove(&key)
-        }
-        _ => Ok(()),
-    }
-}
-
 impl TaskState {
+    /// Removes the row that names the task as the latest, if it is that.
+    #[inline]
+    pub(super) fn unset_latest(&self, update: &mut Update, offset: u64) -> Result<()> {
+        match latest_key(update, self) {
+            Some(key) if rows::get::<Latest>(update.map, &key)?.is_some_and(|latest| latest.offset == offset) => {
+                update.map.remove(&key)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Whether the task has been leased, or has replaced one that has.
     pub(super) fn has_started(&self) -> bool {
         self.leases > 0 || self.terms.has_inherited
@@ -66,8 +72,8 @@ impl TaskState {
 }
 
 impl Queue {
-    /// Supersedes the latest task with the identity of `new`, which does not take its place. If that task waits for a retry, it is deleted.
-    /// Returns when the new task is due.
+    /// Supersedes the latest task with the identity of `new`, which does not take its place. If that task waits for a retry, or if it waits
+    /// and `new` is a timer, it is deleted. Returns when the new task is due.
     pub(super) fn supersede(
         &mut self,
         update: &mut Update,
@@ -75,9 +81,11 @@ impl Queue {
         new: &mut TaskState,
         (is_timer, due): (bool, Due),
     ) -> Result<Due> {
-        let Some(key) = latest_key(update, new) else { return Ok(due) };
-        let latest = match rows::get::<Latest>(update.map, &key)? {
-            Some(latest) => Some(latest.offset),
+        if new.terms.identity.is_none() {
+            return Ok(due);
+        }
+        let latest = match find_latest(update, group, identity)? {
+            Some(offset) => Some(offset),
             // A task from before format 8 is known only as the last one of its group.
             None => self
                 .replaceable(update, group, identity)?
@@ -89,7 +97,9 @@ impl Queue {
             return Ok(due);
         };
         let backoff = match old.position {
-            _ if old.terms.was_dead || !old.has_started() => return Ok(due),
+            _ if old.terms.was_dead => return Ok(due),
+            // Its successor joins the end of an ordered group, so continuous edits would keep the work from ever running.
+            _ if old.leases == 0 && !is_timer => return Ok(due),
             Position::Dead { .. } => return Ok(due),
             Position::Leased { .. } => {
                 old.terms.identity = new.terms.identity;
@@ -132,7 +142,7 @@ impl Queue {
             }
         }
         if is_dead && update.has_format_8 {
-            unset_latest(update, offset, &state)?;
+            state.unset_latest(update, offset)?;
             state.terms.was_dead |= state.terms.identity.take().is_some();
             self.sequence += 1;
             state.extra.entered_at = self.sequence;
