@@ -12,7 +12,7 @@ import { taskCard } from './queue.js';
 import { queueActivity } from './queue_activity.js';
 import { pauseButton } from './queue_pause.js';
 import { oldestReady, workers } from './queue_state.js';
-import { address } from './route.js';
+import { address, markTab } from './route.js';
 import { canRead, channelTokens } from './session.js';
 import { channelWebhooks } from './webhooks.js';
 import { card, channelLink, code, definitions, heading, notice } from './widgets.js';
@@ -100,7 +100,8 @@ export function showChannel(root, params, signal) {
   const [statistics, pause] = [html('div'), pauseButton(() => refresh())];
   const links = html('div', { class: 'buttons' }, pause.element, ...[['connections', 'Connections'], ['refusals', 'Refusals']].map(([view, text]) => (
     html('a', { class: 'button small', href: address(view, { channel: label }) }, text))));
-  root.append(html('a', { class: 'back', href: address('channels') }, 'All channels'), heading(code(label), null, links), status.element, summary, statistics, body);
+  const back = html('a', { class: 'back', href: address('channels') }, 'All channels');
+  root.append(back, heading(code(label), null, links), status.element, summary, statistics, body);
 
   let shown = new AbortController();
   /** The channel whose contents are shown. Empty once it is gone, because a channel that is created again can have the same id. */
@@ -130,6 +131,9 @@ export function showChannel(root, params, signal) {
     shown = new AbortController();
     shownId = channel.id;
     label = channel.name ?? channel.id;
+    const list = channel.queue ? 'queues' : 'channels';
+    Object.assign(back, { href: address(list), textContent: `All ${list}` });
+    markTab(list);
     activity = channel.queue && queueActivity();
     statistics.replaceChildren(activity?.element ?? '');
     const own = AbortSignal.any([signal, shown.signal]);

@@ -14,7 +14,7 @@ import { showOverview } from './overview.js';
 import { showPusherChannel } from './pusher_channel.js';
 import { showQueues } from './queues.js';
 import { showRefusals } from './refusals.js';
-import { address, currentRoute } from './route.js';
+import { address, currentRoute, markTab } from './route.js';
 import { apiToken, isSignedOut, onSessionChange, requiresToken } from './session.js';
 import { setUpSignIn, signOut } from './sign_in.js';
 import { showTask } from './task.js';
@@ -47,11 +47,6 @@ let session = new AbortController();
 function tokenNotSet(title) {
   const text = 'This view is only for operators, so it needs an API token. Set auth and auth-token-file in the configuration, and restart the server. ';
   return [heading(title, null), html('div', { class: 'panel card' }, html('p', { class: 'empty' }, text, html('a', { href: 'readme#users/kinds-of-token' }, 'Read about authentication'), '.'))];
-}
-
-/** @param {string} name */
-function markTab(name) {
-  for (const link of byId('tabs').querySelectorAll('a')) link.ariaCurrent = link.hash === address(name) ? 'true' : null;
 }
 
 /** @param {boolean} movesFocus */

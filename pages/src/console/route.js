@@ -1,6 +1,7 @@
 // The console's addresses, such as `#/connections?user=ada`. They can be bookmarked and never contain a token.
 
 import { queryString } from './api.js';
+import { byId } from './dom.js';
 
 /**
  * Shows one page of the console in `root` until `signal` is aborted.
@@ -22,4 +23,9 @@ export function currentRoute() {
 /** @param {URLSearchParams} params Stored in the address, without reloading the view. */
 export function saveParams(params) {
   history.replaceState(null, '', address(currentRoute().view, Object.fromEntries(params)));
+}
+
+/** @param {string} view Its tab becomes the current one. */
+export function markTab(view) {
+  for (const link of byId('tabs').querySelectorAll('a')) link.ariaCurrent = link.hash === address(view) ? 'true' : null;
 }
