@@ -93,6 +93,7 @@ describe('the manual', { skip: withoutChromium }, () => {
       php: 'examples', vue: 'views', svelte: 'views', useChat: 'guide-stream', logout: 'users', cron: 'schedules', pause: 'queue-operations',
       django: 'django', security: 'security', changelog: 'changelog', upgrade: 'production', 'private channel': 'users', 'private channels': 'users',
       auction: 'examples', 'let users add tasks': 'examples', leaderboard: 'examples', 'run multiple servers': 'scaling',
+      quorum: 'cluster', 'two nodes down': 'cluster', 'clock skew': 'cluster', 'job timeout': 'workers', 'out of memory': 'limits',
       'dead letter': 'queue-operations', docker: 'install', kuber: 'deployment', bullmq: 'guide-migrate', 'pg-boss': 'guide-migrate', keycloak: 'providers',
     };
     for (const [word, name] of Object.entries(expected)) {
