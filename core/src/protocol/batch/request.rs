@@ -218,7 +218,7 @@ impl Batch {
             failure = order.failure(index, entry.message.options.group());
         }
         // In a strict order, the pairs that have waited share an append instead.
-        let gathered = Some(gathered).filter(|_| !self.is_single() && (released.is_none() || !self.client.is_own()));
+        let gathered = (!self.is_single() && (released.is_none() || !self.client.is_own())).then_some(gathered);
         let result = match failure.map_or(target, Err).and_then(|target| self.start(io, index, target, gathered)) {
             Ok(Started::Sent(publisher, append)) => {
                 if let Some(order) = self.order.as_mut().filter(|order| order.is_strict() || append.has_group) {
