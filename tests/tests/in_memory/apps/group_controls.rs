@@ -251,7 +251,7 @@ fn a_paused_group_waits_while_the_others_continue() {
 fn an_empty_or_invalid_group_pauses_and_resumes_nothing() {
     let mut jobs = Jobs::new(json!({}));
     for (action, is_paused) in [("pause", false), ("resume", true)] {
-        for (query, text) in [("?group=", ""), ("?group=a%20b", ""), ("", r#"{"group":""}"#), ("", r#"{"group":null}"#)]
+        for (query, text) in [("?group=", ""), ("?group=a%0Ab", ""), ("", r#"{"group":""}"#), ("", r#"{"group":null}"#)]
         {
             let token = jobs.token.clone();
             assert_eq!(

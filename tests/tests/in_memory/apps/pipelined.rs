@@ -302,7 +302,7 @@ fn each_job_of_a_pipeline_reports_the_largest_size_that_is_accepted() {
 fn each_task_of_a_pipeline_reports_a_size_that_is_accepted_with_any_user_and_name() {
     let allow = json!([{"channels": "jobs:*", "may": ["send"]}]);
     // The longest user and name take 355 bytes of a queue.
-    for (queue_bytes, size_max) in [(1_000, 645), (1 << 20, 64 << 10)] {
+    for (queue_bytes, size_max) in [(1_100, 745), (1 << 20, 64 << 10)] {
         let namespaces = json!({"jobs": {"pattern": "work-queue", "queue": {"bytes": queue_bytes}, "allow": allow}});
         let mut app = App::start(&namespaces, &["WRS_DATA_DIR=data", "WRS_PING_INTERVAL=1h"]);
         let (token, name) = (app.jwt(&"u".repeat(255), &json!({})), "n".repeat(100));
