@@ -86,6 +86,8 @@ pub(super) struct Context {
     pub(super) phase: Phase,
     /// The node that is about to fail. It gets more than its share of the requests.
     pub(super) victim: Option<usize>,
+    /// Whether each round sets the nodes' wall clocks to wrong times.
+    pub(super) moves_clocks: bool,
     pub(super) channels: Vec<Channel>,
     pub(super) tasks: Tasks,
     ledgers: [Ledger; Kind::ALL.len()],
@@ -95,7 +97,16 @@ pub(super) struct Context {
 impl Context {
     pub(super) fn new(world: World) -> Context {
         let (channels, tasks, ledgers) = Default::default();
-        Context { world, phase: Phase::Faults, victim: None, channels, tasks, ledgers, last_message: 0 }
+        Context {
+            world,
+            phase: Phase::Faults,
+            victim: None,
+            moves_clocks: false,
+            channels,
+            tasks,
+            ledgers,
+            last_message: 0,
+        }
     }
 
     pub(super) fn now(&self) -> u64 {

@@ -131,20 +131,14 @@ fn delete_before_snapshot(driver: &mut Driver, channel: &Channel) -> Result<(), 
 }
 
 /// Injects one fault among racing clients, and heals it. Returns the channel that the round has tried to delete.
-fn round(
-    driver: &mut Driver,
-    updated: &UpdatedHistory,
-    fault: Fault,
-    closes: bool,
-    moves_clocks: bool,
-) -> Result<Channel, String> {
+fn round(driver: &mut Driver, updated: &UpdatedHistory, fault: Fault, closes: bool) -> Result<Channel, String> {
     let kind = driver.cx.pick(&[Kind::Complete, Kind::Queue]);
     let temporary = create(driver, kind)?;
     driver.run_for(300 * MILLI)?;
     if fault == Fault::KillAllWithTombstone {
         delete_before_snapshot(driver, &temporary)?;
     }
-    if moves_clocks {
+    if driver.cx.moves_clocks {
         faults::move_wall_clocks(&mut driver.cx.world);
     }
     let cx = &mut driver.cx;
@@ -184,15 +178,15 @@ fn round(
 }
 
 fn simulate(driver: &mut Driver) -> Result<Report, String> {
+    driver.cx.moves_clocks = driver.cx.below(2) == 0;
     start_clients(driver)?;
     let updated = UpdatedHistory::create(driver)?;
     let closes_in = 1 + driver.cx.below(ROUNDS - 1);
-    let moves_clocks = driver.cx.below(2) == 0;
     let mut temporary = Vec::new();
     for number in 0..ROUNDS {
         // Only this fault changes the leader without a new epoch, in which all subscriptions restart anyway.
         let fault = if number == 0 { Fault::HangStorage } else { driver.cx.pick(&Fault::ALL) };
-        temporary.push(round(driver, &updated, fault, number == closes_in, moves_clocks)?);
+        temporary.push(round(driver, &updated, fault, number == closes_in)?);
     }
     let dead_letters = finish::finish(driver, &updated, &temporary)?;
     let messages = Kind::ALL.into_iter().map(|kind| driver.cx.ledger(kind).newest()).sum();

@@ -29,7 +29,8 @@ impl Post {
     pub(super) fn new(cx: &mut Context, kind: Kind, closes: bool) -> Post {
         let (message, now) = (cx.new_message(), cx.now());
         let mut line = format!("POST {}&keys=strict", cx.path(kind, if closes { "/close" } else { "/messages" }));
-        if kind == Kind::Queue && cx.below(4) == 0 {
+        // Permitted by docs/spec/queues.md#clocks: a delay follows the nodes' clocks, even if most of them are wrong by a year.
+        if kind == Kind::Queue && !cx.moves_clocks && cx.below(4) == 0 {
             line += &format!("&delay={DELAY_SECONDS}s");
             cx.tasks.on_delayed(&message, now);
         }
