@@ -53,7 +53,9 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
         [receipts[3].cursor, 'text'],
       ],
     );
-    assert.deepEqual(await relay.publishMany(new Set([{ channel: jobs, data: '', key: 'first' }])), [receipts[0]]);
+    assert.deepEqual(await relay.publishMany(new Set([{ channel: jobs, data: '', key: 'first' }])), [
+      { ...receipts[0], isRepeat: true },
+    ]);
     assert.deepEqual(await relay.publishMany([]), []);
   });
 
