@@ -95,7 +95,11 @@ fn alternating_groups_keep_the_order_of_the_request_and_share_their_syncs() {
             assert_eq!(leased["group"], task["group"]);
         }
         if has_keys {
-            assert_eq!(post(&mut jobs, &tasks), results, "a retry gets the same receipts");
+            let mut repeats = results;
+            for receipt in &mut repeats {
+                receipt["repeated"] = true.into();
+            }
+            assert_eq!(post(&mut jobs, &tasks), repeats, "a retry gets the same receipts");
         }
     }
 }
