@@ -34,22 +34,22 @@ describe('the manual', { skip: withoutChromium }, () => {
   });
 
   test('returns to the reading position', async () => {
-    const { page, leave } = await visit(browser, node.origin, '/readme#patterns');
+    const { page, leave } = await visit(browser, node.origin, '/readme#workers');
     const position = async () => [await shown(page), await page.evaluate(() => Math.round(window.scrollY))];
-    const link = page.locator('#patterns a[href="#connect/operations"]');
+    const link = page.locator('#workers a[href="#queue-operations/find-out-why-a-task-failed"]').last();
     await link.scrollIntoViewIfNeeded();
     const reading = await position();
     assert.ok(reading[1] > 1000);
     await link.click();
     // A section of a hidden page counts as near the top.
-    await eventually(() => shown(page), ['connect']);
-    await eventually(() => isNearTop(page, 'connect/operations'), true);
+    await eventually(() => shown(page), ['queue-operations']);
+    await eventually(() => isNearTop(page, 'queue-operations/find-out-why-a-task-failed'), true);
     await page.evaluate(() => window.scrollTo(0, 300));
     await eventually(() => page.evaluate(() => history.state?.scrollY), 300);
     await page.goBack();
     await eventually(position, reading);
     await page.goForward();
-    await eventually(position, [['connect'], 300]);
+    await eventually(position, [['queue-operations'], 300]);
     await leave();
   });
 
