@@ -140,9 +140,10 @@ def test_acks_beyond_the_limit_of_a_request_go_into_the_next(
     gate.on_acks = gate.hold
 
     def handle(task: Task) -> None:
-        started.append(task)
+        started.append(task.cursor)
         assert finish.wait(PATIENCE)
-        started.remove(task)
+        # Removing the task itself would compare in Python, while other threads change the list.
+        started.remove(task.cursor)
 
     with working(Relay, gate, jobs, handle, concurrency=count, lease=3600):
         until(lambda: len(started), count)
