@@ -43,7 +43,7 @@ DATA = {
 NOT_TEXT = {
     *("self", "settings", "delay", "replace", "timeout", "task", "interval", "last_attempt", "handler", "concurrency"),
     *("lease", "stop", "time_limit", "stop_timeout", "results", "processes", "max_tasks_per_process", "at", "seconds"),
-    *("priority", "limit"),
+    *("priority", "limit", "paused"),
 }
 # `request` takes a whole path, and has a test of its own.
 METHODS = [name for name in dir(AsyncRelay) if not name.startswith("_") and name != "request"]

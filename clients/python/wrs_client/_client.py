@@ -239,7 +239,8 @@ class Client:
         With `paused`, it has paused groups instead, even those without tasks.
         """
         count = optional(to_count, "limit", limit)
-        return await load_groups(self._http, queue, count, _selected(group), paused=to_flag("paused", paused))
+        is_paused = bool(optional(to_flag, "paused", paused))
+        return await load_groups(self._http, queue, count, _selected(group), paused=is_paused)
 
     async def pause(self, queue: str, seconds: Duration | None = None, *, group: Id = ALL_GROUPS) -> None:
         """Starts no further task of a queue, or of one `group`, until `resume` or for `seconds`.
