@@ -24,7 +24,7 @@ use crate::stdio::{Input, Output};
 
 /// The grammar of `tasks`.
 pub(crate) const GRAMMAR: Grammar = Grammar {
-    usage: "tasks list|groups|pause|resume CHANNEL | show|run|cancel CHANNEL CURSOR",
+    usage: "tasks list|groups|pause|resume|show|run|cancel CHANNEL [CURSOR]",
     about: "Manages a work queue, with its own token or the API token. list prints each task's cursor, state, \
             attempts, group, error and data, and show one as JSON. groups prints the largest groups, with their \
             counts and bytes. cancel deletes a task, or with all as the CURSOR those in --state or --group. run ends \

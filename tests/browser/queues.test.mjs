@@ -128,9 +128,10 @@ describe('work queues and durable channels', { concurrency: true }, () => {
     await soon(() => page.locator('td[data-title="Task"]').allTextContents(), ['grouped']);
     await change('Cancel all delayed tasks of group g', 'Cancel these tasks');
     await page.getByText('There are no delayed tasks of group g.').waitFor();
-    await soon(counts, ['0', '1', '0', '0', '3']);
+    await soon(counts, ['0', '0', '0', '0', '0']);
     await page.getByLabel('Only this group').fill('');
     await soon(firstTask, 'later');
+    await soon(counts, ['0', '1', '0', '0', '3']);
     await change('Cancel all', 'Cancel these tasks');
     await soon(counts, ['0', '0', '0', '0', '3']);
     await select('Dead');
