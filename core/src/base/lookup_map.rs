@@ -11,11 +11,23 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 
-use super::hint::hash;
 pub(crate) use keyed::{HashKey, KeyedMap};
 
 /// The most entries for which an empty map keeps memory.
 const IDLE_CAPACITY: usize = 128;
+const MULTIPLIER: u64 = 0x9E37_79B9_7F4A_7C15;
+
+/// Continues a fast hash, which is not collision-resistant.
+#[inline]
+pub(crate) fn hash(state: u64, bytes: &[u8]) -> u64 {
+    let mix = |hash: u64, word: u64| {
+        let product = u128::from(hash ^ word) * u128::from(MULTIPLIER);
+        product as u64 ^ (product >> u64::BITS) as u64
+    };
+    let (words, rest) = bytes.as_chunks();
+    let rest = rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
+    words.iter().map(|word| u64::from_le_bytes(*word)).chain([rest]).fold(state, mix)
+}
 
 #[derive(Default)]
 struct FixedHasher(u64);

@@ -12,6 +12,7 @@ pub(crate) mod error_code;
 pub(crate) mod error_list;
 pub(crate) mod hint;
 pub(crate) mod id;
+pub(crate) mod id_map;
 pub(crate) mod lookup_map;
 pub(crate) mod name;
 pub(crate) mod name_table;

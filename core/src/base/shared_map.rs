@@ -8,16 +8,12 @@ use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::hint::Hint;
-
 /// The most entries of a node. Larger nodes would make each change copy more.
 const ENTRIES_MAX: usize = 16;
 /// The fewest entries of a node other than the root.
 const ENTRIES_MIN: usize = 6;
-/// A node grows by this many entries at a time. Most nodes are never full, and the catalogue's entries are large.
+/// A node grows by this many entries at a time. Most nodes are never full.
 const GROWTH: usize = 3;
-/// The bits of an index within a node.
-const PATH_BITS: u32 = ENTRIES_MAX.ilog2();
 
 /// A subtree, and a key that is at most its keys and greater than those of the subtree before it. The key of a branch's first child
 /// is not searched. It equals the branch's own key in its parent, unless the branch is leftmost in the tree.
@@ -65,25 +61,6 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
                 Node::Leaf(entries) => return entries.get(search(entries, key).ok()?).map(|(_, value)| value),
             }
         }
-    }
-
-    /// Like [`SharedMap::get`], and compares only one key if that is where the last lookup with this hint has found its own.
-    #[inline]
-    pub(crate) fn get_with_hint<Q: Ord + ?Sized>(&self, key: &Q, hint: &Hint) -> Option<&V>
-    where
-        K: Borrow<Q>,
-    {
-        let root = self.root.as_deref()?;
-        match root.follow(hint.get().into()) {
-            Some((found, value)) if found.borrow() == key => Some(value),
-            _ => root.find_path(key, hint),
-        }
-    }
-
-    /// The entry that is where the last lookup with this hint has found its key. It can be any entry, so the caller must check it.
-    #[inline]
-    pub(crate) fn entry_at(&self, hint: &Hint) -> Option<&(K, V)> {
-        self.root.as_deref()?.follow(hint.get().into())
     }
 
     #[inline]
@@ -192,47 +169,6 @@ impl<K: Ord + Clone, V: Clone> Node<K, V> {
         match self {
             Node::Leaf(entries) => entries.len(),
             Node::Branch(children) => children.len(),
-        }
-    }
-
-    /// The entry at a path, which has an index for each level, starting in the lowest bits.
-    #[inline]
-    fn follow(&self, mut path: u64) -> Option<&(K, V)> {
-        let mut node = self;
-        loop {
-            let index = (path % (1 << PATH_BITS)) as usize;
-            match node {
-                Node::Branch(children) => {
-                    node = &children.get(index)?.1;
-                    path >>= PATH_BITS;
-                }
-                Node::Leaf(entries) => return entries.get(index),
-            }
-        }
-    }
-
-    #[inline(never)]
-    fn find_path<Q: Ord + ?Sized>(&self, key: &Q, hint: &Hint) -> Option<&V>
-    where
-        K: Borrow<Q>,
-    {
-        let mut node = self;
-        let mut path = 0;
-        let mut shift = 0;
-        loop {
-            match node {
-                Node::Branch(children) => {
-                    let index = child_index(children, key);
-                    path |= (index as u64).unbounded_shl(shift);
-                    node = &children.get(index)?.1;
-                    shift += PATH_BITS;
-                }
-                Node::Leaf(entries) => {
-                    let index = search(entries, key).ok()?;
-                    hint.set((path | (index as u64).unbounded_shl(shift)) as u32);
-                    return entries.get(index).map(|(_, value)| value);
-                }
-            }
         }
     }
 

@@ -4,10 +4,9 @@
 //! so all catalogues are equal, apart from the local timestamp in each entry. The catalogue knows nothing about
 //! clients, messages or idle timers.
 //!
-//! All its collections are `SharedMap`s, so the shards of a node read clones of one catalogue that shard 0 changes.
+//! The clones of its collections share their memory, so the shards of a node read clones of one catalogue that shard 0 changes.
 
 use std::num::NonZeroU64;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use super::channel::{Channel, Conversion, Properties};
@@ -21,8 +20,8 @@ use super::pattern::Pattern;
 use super::revocations::{Revocation, Revocations};
 use super::storage::{StorageCommand, StorageState};
 use crate::auth::tokens::{ScopedToken, ScopedTokenId, ScopedTokens};
-use crate::base::hint::{Hint, Hints};
 use crate::base::id::ChannelId;
+use crate::base::id_map::{IdMap, Shared};
 use crate::base::shared_map::SharedMap;
 use crate::base::time::Time;
 use crate::webhook::{HookChange, HookId, Hooks, Unchanged};
@@ -222,11 +221,7 @@ pub(crate) struct Entry {
 /// All channels, by id. A clone takes constant time, and shares the memory of everything that neither side changes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Catalogue {
-    channels: SharedMap<ChannelId, Entry>,
-    /// Caches where an id's entry is in `channels`. A publish looks its channel up a dozen times.
-    hints: Hints,
-    /// The same cache by name. With many channels each lookup misses the CPU's cache, and this saves the lookup in `names`.
-    name_hints: Hints,
+    channels: IdMap<ChannelId, Entry, Shared>,
     hooks: Hooks,
     scoped_tokens: ScopedTokens,
     names: Names,
@@ -325,10 +320,6 @@ impl Catalogue {
             self.recent_properties = Some(Arc::clone(&stored.properties));
         }
         self.channels.insert(id, Entry { channel: stored, since: now, created });
-        if let Some(name) = name {
-            // The requests that have waited for the channel look its name up next.
-            self.set_hints(id, self.name_hint(name.as_str()));
-        }
         Outcome::Created
     }
 
@@ -507,31 +498,7 @@ impl Catalogue {
 
     /// Returns the channel with this name, which may be [unconfirmed](Catalogue::is_confirmed).
     pub(crate) fn find(&self, name: &str) -> Option<ChannelId> {
-        let hint = self.name_hint(name);
-        if let Some((id, entry)) = self.channels.entry_at(hint)
-            && entry.channel.name.as_ref().is_some_and(|own| own.as_str() == name)
-        {
-            return Some(*id);
-        }
-        let id = self.names.find(name)?;
-        self.set_hints(id, hint).then_some(id)
-    }
-
-    /// Points the hints of a channel's name and id at its entry, because a lookup of the id usually follows one of the name. Returns
-    /// false if there is no entry.
-    fn set_hints(&self, id: ChannelId, name_hint: &Hint) -> bool {
-        let exists = self.channels.get_with_hint(&id, name_hint).is_some();
-        self.id_hint(id).set(name_hint.get());
-        exists
-    }
-
-    #[inline]
-    fn name_hint(&self, name: &str) -> &Hint {
-        self.name_hints.of(self.channels.len(), name.as_bytes())
-    }
-
-    fn id_hint(&self, id: ChannelId) -> &Hint {
-        self.hints.of(self.channels.len(), &id.bits().to_le_bytes())
+        self.names.find(name, |id| self.name_of(id).is_some_and(|own| own.as_str() == name))
     }
 
     /// Returns false while some live node may not have applied a named channel's creation. Clients must wait until then, because a
@@ -594,7 +561,7 @@ impl Catalogue {
         namespace: Option<&str>,
         after: Option<&ChannelName>,
     ) -> impl Iterator<Item = (&'a ChannelName, ChannelId)> + use<'a> {
-        self.names.range(namespace, after)
+        self.names.range(namespace, after).filter_map(|name| Some((name, self.find(name.as_str())?)))
     }
 
     /// Returns the Unix time in seconds before which a user's JWTs are revoked.
@@ -647,7 +614,7 @@ impl Catalogue {
 
     /// Looks up a channel.
     pub(crate) fn get(&self, id: ChannelId) -> Option<&Entry> {
-        self.channels.get_with_hint(&id, self.id_hint(id))
+        self.channels.get(&id)
     }
 
     /// Returns the scoped tokens of all channels.
@@ -657,8 +624,7 @@ impl Catalogue {
 
     /// Iterates in id order over the channels after `after`, or over all of them for `None`.
     pub(crate) fn range(&self, after: Option<ChannelId>) -> impl Iterator<Item = (ChannelId, &Entry)> {
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.channels.iter_from(from.as_ref()).map(|(id, entry)| (*id, entry))
+        self.channels.iter_after(after)
     }
 
     /// Returns the webhooks of all channels.
@@ -676,7 +642,7 @@ impl Catalogue {
 /// frees it.
 #[derive(Clone, Debug)]
 pub(crate) struct DeletedChannels {
-    channels: SharedMap<ChannelId, Entry>,
+    channels: IdMap<ChannelId, Entry, Shared>,
     hooks: Hooks,
     scoped_tokens: ScopedTokens,
     names: Names,
@@ -688,7 +654,7 @@ impl DeletedChannels {
     }
 
     pub(crate) fn first(&self) -> Option<ChannelId> {
-        self.channels.first_key().copied()
+        self.channels.first_key()
     }
 
     /// Removes a channel. Returns `None` if it is absent.
@@ -731,16 +697,6 @@ mod tests {
             .map(|(n, name)| catalogue.apply(Time::ZERO, n, &create(n, name)).0);
         assert_eq!(outcomes, [Created, Taken, Taken, Created, Full]);
         assert_eq!((catalogue.len(), catalogue.find("a:2"), catalogue.find("a:3")), (2, Some(id(2)), None));
-    }
-
-    #[test]
-    fn a_new_name_is_found_without_a_search() {
-        let mut catalogue = Catalogue::new();
-        for (n, name) in [(1, "a:1"), (2, "a:2")] {
-            catalogue.apply(Time::ZERO, n, &create(n, name));
-        }
-        catalogue.names = Names::default();
-        assert_eq!(catalogue.find("a:2"), Some(id(2)));
     }
 
     #[test]

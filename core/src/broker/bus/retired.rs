@@ -1,11 +1,10 @@
 //! Frees large collections that are no longer in use (*retired*) a few items at a time, so that dropping them cannot block the event loop.
 
-use std::collections::{BTreeMap, VecDeque, btree_map};
+use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
 
 use super::{Bus, StoreTimer, Timer};
-use crate::base::id::ChannelId;
-use crate::broker::history::HistoryLog;
+use crate::broker::history::Logs;
 
 /// The bytes of a log that count as one item of a step.
 const LOG_BYTES_PER_ITEM: usize = 4 << 10;
@@ -23,7 +22,7 @@ pub(in crate::broker) struct Retired {
     /// Their items are only dropped, so nobody can observe one that a panic has left inconsistent.
     collections: AssertUnwindSafe<VecDeque<Items>>,
     /// Retired logs, whose timers are still set.
-    logs: VecDeque<btree_map::IntoIter<ChannelId, HistoryLog>>,
+    logs: VecDeque<Logs>,
 }
 
 impl Retired {
@@ -50,8 +49,8 @@ impl Retired {
         self.collections.push_back(Box::new(items.into_iter().map(move |item| 1 + entries(&item))));
     }
 
-    pub(in crate::broker) fn add_logs(&mut self, logs: BTreeMap<ChannelId, HistoryLog>) {
-        self.logs.push_back(logs.into_iter());
+    pub(in crate::broker) fn add_logs(&mut self, logs: Logs) {
+        self.logs.push_back(logs);
     }
 
     pub(in crate::broker) fn step(&mut self, bus: &mut Bus) {
@@ -66,7 +65,7 @@ impl Retired {
     /// Frees one item. Returns its cost, or `None` if nothing is left.
     fn free_next(&mut self, bus: &mut Bus) -> Option<usize> {
         if let Some(logs) = self.logs.front_mut() {
-            let Some((channel, mut log)) = logs.next() else { return self.logs.pop_front().map(|_| 0) };
+            let Some((channel, mut log)) = logs.pop_first() else { return self.logs.pop_front().map(|_| 0) };
             bus.set_timer(&mut log.timer, Timer::Store(StoreTimer::Retention(channel)), None);
             return Some(1 + log.bytes() / LOG_BYTES_PER_ITEM);
         }

@@ -51,6 +51,7 @@ pub(crate) use replication::{ClusterReplication, ReportedLogs, ShardReplication}
 use usage::{Footprint, Usage, Victim};
 
 use crate::base::id::ChannelId;
+use crate::base::id_map::IdMap;
 
 /// The value of `HistoryLog::idle_in` for a primary that has nothing in progress, and whose state is freed after a delay.
 const LINGERING: u32 = u32::MAX;
@@ -68,11 +69,13 @@ pub(crate) struct Move {
     pub sent: Option<u64>,
 }
 
+pub(crate) type Logs = IdMap<ChannelId, Box<HistoryLog>>;
+
 /// The histories of one shard.
 #[derive(Debug)]
 pub(crate) struct Histories {
     /// The logs for which this shard is primary or replica, and former ones until their handover completes.
-    pub logs: BTreeMap<ChannelId, HistoryLog>,
+    pub logs: Logs,
     /// The primary's state for channels owned here, created on first use. An idle primary has none.
     pub primaries: BTreeMap<ChannelId, PrimaryState>,
     /// Logs that are being received in chunks.
@@ -96,7 +99,7 @@ impl Histories {
     /// Creates an empty set with a soft memory limit of `bytes_max`.
     pub(crate) fn new(bytes_max: usize) -> Self {
         Histories {
-            logs: BTreeMap::new(),
+            logs: Logs::default(),
             primaries: BTreeMap::new(),
             arriving: BTreeMap::new(),
             moving: VecDeque::new(),
@@ -112,7 +115,7 @@ impl Histories {
 
     /// Returns a channel's log.
     pub(crate) fn log(&self, channel: ChannelId) -> Option<&HistoryLog> {
-        self.logs.get(&channel)
+        self.logs.get(&channel).map(Box::as_ref)
     }
 
     /// Frees the state of a primary that serves and has nothing in progress. The state can be rebuilt from the log and the epoch. If
@@ -209,16 +212,16 @@ impl Histories {
     pub(crate) fn insert(&mut self, channel: ChannelId, log: HistoryLog) -> Option<HistoryLog> {
         let footprint = log.footprint();
         self.idle_primaries += usize::from(log.idle_in == self.generation);
-        let replaced = self.logs.insert(channel, log).inspect(|replaced| self.on_removed(channel, replaced));
+        let replaced = self.logs.insert(channel, Box::new(log)).inspect(|replaced| self.on_removed(channel, replaced));
         self.usage.update(channel, Footprint::default(), footprint);
-        replaced
+        replaced.map(|log| *log)
     }
 
     /// Removes a channel's log.
     pub(crate) fn remove(&mut self, channel: ChannelId) -> Option<HistoryLog> {
         let log = self.logs.remove(&channel)?;
         self.on_removed(channel, &log);
-        Some(log)
+        Some(*log)
     }
 
     fn on_removed(&mut self, channel: ChannelId, log: &HistoryLog) {
@@ -227,7 +230,7 @@ impl Histories {
     }
 
     /// Removes all logs.
-    pub(crate) fn take_logs(&mut self) -> BTreeMap<ChannelId, HistoryLog> {
+    pub(crate) fn take_logs(&mut self) -> Logs {
         self.usage = Usage::default();
         self.idle_primaries = 0;
         std::mem::take(&mut self.logs)
@@ -339,7 +342,7 @@ mod tests {
         );
         let first = |number| histories.log(channel(number)).map(HistoryLog::first);
         assert_eq!([first(1), first(2), first(3)], [Some(1), Some(evicted + 1), Some(1)]);
-        let sum: usize = histories.logs.values().map(HistoryLog::bytes).sum();
+        let sum: usize = histories.logs.iter_after(None).map(|(_, log)| log.bytes()).sum();
         assert_eq!(sum, histories.bytes());
         assert!([1, 2, 3].iter().all(|number| histories.remove(channel(*number)).is_some()));
         assert_eq!(histories.bytes(), 0);

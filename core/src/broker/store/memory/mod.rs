@@ -19,7 +19,6 @@ mod progress;
 mod retry_after;
 
 use std::collections::VecDeque;
-use std::ops::Bound;
 
 pub(super) use backlog::Backlog;
 use pages::PageRequests;
@@ -130,9 +129,8 @@ impl Memory {
         bus: &Bus,
         after: Option<ChannelId>,
     ) -> impl Iterator<Item = LogReport> {
-        let (start, addr) = (after.map_or(Bound::Unbounded, Bound::Excluded), bus.addr());
-        let logs = self.histories.logs.range((start, Bound::Unbounded));
-        logs.map(move |(channel, log)| LogReport { channel: *channel, addr, end: log.end() })
+        let addr = bus.addr();
+        self.histories.logs.iter_after(after).map(move |(channel, log)| LogReport { channel, addr, end: log.end() })
     }
 
     /// Starts a history if necessary. Returns the queue for its requests while it is not served yet.
