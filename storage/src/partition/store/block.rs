@@ -17,6 +17,27 @@ const NUMBER_BYTES: usize = size_of::<u32>();
 #[derive(Clone)]
 pub(super) struct Block(Arc<Vec<u8>>);
 
+/// A block's encoded spans, and their offsets.
+#[derive(Clone, Copy)]
+struct Parts<'a> {
+    spans: &'a [u8],
+    offsets: &'a [[u8; NUMBER_BYTES]],
+}
+
+impl<'a> Parts<'a> {
+    #[inline]
+    fn span(self, index: usize) -> Option<Span<'a>> {
+        let Parts { spans, offsets } = self;
+        let start = u32::from_le_bytes(*offsets.get(index)?) as usize;
+        let end = offsets.get(index + 1).map_or(spans.len(), |next| u32::from_le_bytes(*next) as usize);
+        let (&[key_length, end_length, has_value], rest) = spans.get(start..end)?.split_first_chunk()?;
+        let (point_end, rest) = rest.split_at_checked(usize::from(key_length) + 1)?;
+        let (value, end) = rest.split_at_checked(rest.len().checked_sub(usize::from(end_length))?)?;
+        let end = if end.is_empty() { point_end } else { end };
+        Some(Span { key: point_end.split_last()?.1, end, value: (has_value != 0).then_some(value) })
+    }
+}
+
 pub(super) fn malformed() -> StoreError {
     StoreError::Damaged("a block of a table is malformed".to_owned())
 }
@@ -36,28 +57,23 @@ impl Block {
     }
 
     pub(super) fn span(&self, index: usize) -> Result<Span<'_>, StoreError> {
-        self.parse(index).ok_or_else(malformed)
+        self.parts().and_then(|parts| parts.span(index)).ok_or_else(malformed)
     }
 
-    fn parse(&self, index: usize) -> Option<Span<'_>> {
+    #[inline]
+    fn parts(&self) -> Option<Parts<'_>> {
         let count = self.count();
         let (spans, offsets) = self.0.split_at_checked(self.0.len().checked_sub((count + 1) * NUMBER_BYTES)?)?;
-        let offsets = offsets.as_chunks::<NUMBER_BYTES>().0.get(..count)?;
-        let start = u32::from_le_bytes(*offsets.get(index)?) as usize;
-        let end = offsets.get(index + 1).map_or(spans.len(), |next| u32::from_le_bytes(*next) as usize);
-        let (&[key_length, end_length, has_value], rest) = spans.get(start..end)?.split_first_chunk()?;
-        let (point_end, rest) = rest.split_at_checked(usize::from(key_length) + 1)?;
-        let (value, end) = rest.split_at_checked(rest.len().checked_sub(usize::from(end_length))?)?;
-        let end = if end.is_empty() { point_end } else { end };
-        Some(Span { key: point_end.split_last()?.1, end, value: (has_value != 0).then_some(value) })
+        Some(Parts { spans, offsets: offsets.as_chunks().0.get(..count)? })
     }
 
     /// The first span that ends after `position`, or backwards the last that starts before it.
     pub(super) fn find(&self, position: &[u8], direction: Direction) -> Result<Option<usize>, StoreError> {
+        let parts = self.parts().ok_or_else(malformed)?;
         let (mut low, mut high) = (0, self.count());
         while low < high {
             let middle = low.midpoint(high);
-            let span = self.span(middle)?;
+            let span = parts.span(middle).ok_or_else(malformed)?;
             let is_before = if direction == Direction::Forward { span.end <= position } else { span.key < position };
             if is_before {
                 low = middle + 1;
@@ -73,8 +89,12 @@ impl Block {
 
     /// The span that contains `key`.
     pub(super) fn covering(&self, key: &[u8]) -> Result<Option<Span<'_>>, StoreError> {
-        let span = self.find(key, Direction::Forward)?.map(|index| self.span(index)).transpose()?;
-        Ok(span.filter(|span| span.key <= key))
+        self.covering_index(key)?.map(|index| self.span(index)).transpose()
+    }
+
+    pub(super) fn covering_index(&self, key: &[u8]) -> Result<Option<usize>, StoreError> {
+        let Some(index) = self.find(key, Direction::Forward)? else { return Ok(None) };
+        Ok((self.span(index)?.key <= key).then_some(index))
     }
 }
 

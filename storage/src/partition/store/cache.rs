@@ -3,6 +3,8 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 
+use foldhash::fast::FixedState;
+
 use super::block::Block;
 use crate::machine::StoreError;
 
@@ -15,8 +17,8 @@ pub(super) type BlockId = (u64, u64);
 /// Approximates "least recently used". When the young generation is full, it replaces the old one. A hit in the old one
 /// makes a block young again. The maps are never iterated, so their order affects nothing.
 struct Generations {
-    young: HashMap<BlockId, Block>,
-    old: HashMap<BlockId, Block>,
+    young: HashMap<BlockId, Block, FixedState>,
+    old: HashMap<BlockId, Block, FixedState>,
     young_bytes: usize,
     generation_bytes: usize,
 }

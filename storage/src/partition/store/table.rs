@@ -66,6 +66,8 @@ pub(super) struct Table {
     reader: Reader,
     file: Arc<StoreFile>,
     root: Block,
+    /// The decoded values of the root's spans. Every lookup needs one of each run.
+    groups: Vec<Group>,
     /// The bounds of all spans together.
     key: KeyBytes,
     end: KeyBytes,
@@ -129,7 +131,8 @@ impl Table {
         let root = reader.read(info.root)?;
         let key = KeyBytes::from(root.span(0)?.key);
         let end = KeyBytes::from(root.span(root.count() - 1)?.end);
-        Ok(Table { info, reader, file, root, key, end })
+        let groups = (0..root.count()).map(|index| child(root.span(index)?)).collect::<Result<_, _>>()?;
+        Ok(Table { info, reader, file, root, groups, key, end })
     }
 
     pub(super) fn info(&self) -> TableInfo {
@@ -180,8 +183,12 @@ impl Table {
         self.data(child::<DataBlock>(block)?.handle, cache).map(Some)
     }
 
+    fn group_of(&self, key: &[u8]) -> Result<Option<&Group>, StoreError> {
+        Ok(self.root.covering_index(key)?.and_then(|index| self.groups.get(index)))
+    }
+
     pub(super) fn row(&self, key: &[u8], hash: KeyHash, cache: &Cache) -> Result<Option<Vec<u8>>, StoreError> {
-        let Some(group) = self.root.covering(key)?.map(child::<Group>).transpose()? else { return Ok(None) };
+        let Some(group) = self.group_of(key)? else { return Ok(None) };
         if !hash.may_be_in(self.metadata(group.filter, cache)?.bytes()) {
             return Ok(None);
         }
@@ -193,8 +200,7 @@ impl Table {
 
     /// Whether a key for which the table has no row is in one of its removed ranges.
     pub(super) fn removes(&self, key: &[u8], cache: &Cache) -> Result<bool, StoreError> {
-        let group = self.root.covering(key)?.map(child::<Group>).transpose()?;
-        let Some(group) = group.filter(|group| group.has_removals) else { return Ok(false) };
+        let Some(group) = self.group_of(key)?.filter(|group| group.has_removals) else { return Ok(false) };
         let block = self.metadata(group.index, cache)?.covering(key)?.map(child::<DataBlock>).transpose()?;
         let Some(block) = block.filter(|block| block.has_removals) else { return Ok(false) };
         Ok(self.data(block.handle, cache)?.covering(key)?.is_some())
@@ -204,8 +210,7 @@ impl Table {
     pub(super) fn samples(&self, count: u64, cache: &Cache) -> Result<Vec<Sample>, StoreError> {
         let mut offsets = (0..count).map(|number| self.info.root.offset * (2 * number + 1) / (2 * count)).peekable();
         let mut samples = Vec::new();
-        for group in 0..self.root.count() {
-            let group: Group = child(self.root.span(group)?)?;
+        for group in &self.groups {
             // A group's index is written after its other blocks.
             let group_end = group.index.end();
             if offsets.peek().is_none_or(|offset| *offset >= group_end) {

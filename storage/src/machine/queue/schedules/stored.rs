@@ -66,12 +66,12 @@ fn definition_key(name: &str) -> Key {
     GroupId::of(name).key_in(Key::new(Space::ScheduleDefinitions).with_wide(u128::from_be_bytes(start)))
 }
 
-fn timer_key(name: &str) -> Key {
-    GroupId::of(name).key_in(Key::new(Space::ScheduleTimers))
+fn timer_key(id: GroupId) -> Key {
+    id.key_in(Key::new(Space::ScheduleTimers))
 }
 
-fn index_key(time: u64, name: &str) -> Key {
-    GroupId::of(name).key_in(Key::new(Space::SchedulesByTime).with(time))
+fn index_key(time: u64, id: GroupId) -> Key {
+    id.key_in(Key::new(Space::SchedulesByTime).with(time))
 }
 
 /// Stores or removes a definition, and moves its charge. `bytes` is what the whole store is charged.
@@ -101,12 +101,13 @@ fn exceeds_quota(map: &dyn Map, old: Option<&DefinitionRow>, new: &DefinitionRow
 }
 
 fn read_timer(map: &dyn Map, name: &str) -> Result<Option<TimerRow>> {
-    rows::get(map, &timer_key(name))
+    rows::get(map, &timer_key(GroupId::of(name)))
 }
 
 fn replace_timer(map: &mut dyn Map, name: &str, old: Option<TimerRow>, new: Option<TimerRow>) -> Result<()> {
+    let id = GroupId::of(name);
     let index_keys =
-        |timer: TimerRow| [timer.due.min(OFFERED - 1), timer.offered_at | OFFERED].map(|time| index_key(time, name));
+        |timer: TimerRow| [timer.due.min(OFFERED - 1), timer.offered_at | OFFERED].map(|time| index_key(time, id));
     for key in old.into_iter().flat_map(index_keys) {
         map.remove(&key)?;
     }
@@ -114,8 +115,8 @@ fn replace_timer(map: &mut dyn Map, name: &str, old: Option<TimerRow>, new: Opti
         rows::put(map, &key, &name, &[])?;
     }
     match new {
-        Some(timer) => rows::put(map, &timer_key(name), &timer, &[]),
-        None => map.remove(&timer_key(name)),
+        Some(timer) => rows::put(map, &timer_key(id), &timer, &[]),
+        None => map.remove(&timer_key(id)),
     }
 }
 
@@ -275,7 +276,11 @@ pub(in crate::machine) fn query(
     let last = found.last().filter(|_| has_more);
     let next = last.map(|(time, row)| SchedulePosition { name: row.definition.name.clone(), time: *time });
     let complete = |(_, DefinitionRow { definition, since, .. })| {
-        let timer = read_timer(map, &definition.name)?;
+        // A row that must exist is cheaper to read.
+        let timer = match query {
+            ScheduleQuery::Due { .. } => Some(rows::require(map, &timer_key(GroupId::of(&definition.name)))?),
+            _ => read_timer(map, &definition.name)?,
+        };
         let (revision, deferral) = timer.map_or((0, None), |timer| (timer.revision, timer.deferral));
         Ok(StoredSchedule {
             definition,
@@ -292,7 +297,7 @@ pub(in crate::machine) fn query(
 /// Returns the first rows of the index whose schedules need an offer.
 fn due_rows(map: &dyn Map, now: u64, after: Option<&SchedulePosition>, limit: usize) -> Result<Vec<(Vec<u8>, String)>> {
     let index = || Key::new(Space::SchedulesByTime);
-    let from = after.map_or(index(), |after| index_key(after.time, &after.name).all().end);
+    let from = after.map_or(index(), |after| index_key(after.time, GroupId::of(&after.name)).all().end);
     let due = index()..index().with(now.min(OFFERED - 1)).all().end;
     let from_the_future = index().with(now.saturating_add(CLOCK_STEP_MAX_MS + 1) | OFFERED)..index().all().end;
     let mut found = Vec::new();
