@@ -24,6 +24,10 @@ mod writes;
 use std::process::ExitCode;
 
 #[cfg(target_os = "linux")]
+#[global_allocator]
+static ALLOCATOR: wrs_node::process::memory::Allocator = wrs_node::process::memory::Allocator;
+
+#[cfg(target_os = "linux")]
 fn main() -> ExitCode {
     wrs_node::server::set_system_check(probe::check);
     wrs_node::server::start::main_with_options(env!("CARGO_PKG_NAME"), shards::serve)

@@ -11,6 +11,11 @@ mod tasks;
 
 use std::process::ExitCode;
 
+use wrs_node::process::memory::Allocator;
+
+#[global_allocator]
+static ALLOCATOR: Allocator = Allocator;
+
 fn main() -> ExitCode {
     wrs_node::server::start::main_with_options(env!("CARGO_PKG_NAME"), shards::serve)
 }
