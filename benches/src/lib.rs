@@ -145,7 +145,7 @@
 //! | `stateless-costs` | The engine's scripts, commands and CPU time for publishes, feed records, presence and occupancy on two relays, without their idle work. Publishes have no key. Each of 1,000 channels has one operation in flight. A batch of presence is 250 users in 4 rooms at once. Joins and occupancy are the difference from a subscription without them. Then 8 and 256 relays are idle. |
 //! | `stateless-growth` | Joins, feed records and 20,000 idle members on 2, 4 and 8 relays. Each channel has clients on two of them. |
 //! | `stateless-death` | 5,000 users on 4 relays are in 20 rooms of ten each, with presence and a feed of it. One relay is killed, and half of its users reconnect. Other clients ping and publish every 5 ms. |
-//! | `centrifugo-node` | wrs and Centrifugo get the load of `post`, on channels with a history. Then 400 users per round connect, and subscribe to five new channels each. Then a backend sends one message without a key to 1,000 new channels at a time. Last, `RssAnon` for 4,000 idle users. |
+//! | `centrifugo-node` | wrs has a data directory. It and Centrifugo get 100,000 channels with a history, and the load of `post`. Then 1,000 users per round connect, subscribe to five new channels each, and leave. Then a backend sends one message without a key to 1,000 new channels at a time. Last, `RssAnon` for 4,000 idle users. |
 //! | `centrifugo-relays` | The first three of those on three nodes that share a Valkey, whose CPU time is also reported separately. |
 //! | `centrifugo-redis-cluster` | The same with a Redis Cluster of one primary. |
 //!

@@ -9,6 +9,7 @@ pub mod http;
 pub mod poll;
 pub mod pusher;
 pub mod resp;
+pub mod scratch;
 pub mod server;
 pub mod service;
 pub mod shipped;

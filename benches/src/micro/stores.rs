@@ -31,6 +31,10 @@ const SUBSCRIBERS: u64 = 2;
 const NEW_CHANNELS: u64 = 500;
 /// Enough requests to new channels for the shard to free the state of idle ones, as a busy one does.
 const WARM_UP_TURNS: u64 = 3;
+/// The channels of the cases whose cache misses are counted.
+const LARGE_CATALOGUE: u64 = 30_000;
+const LOGINS: u64 = 100;
+const CHANNELS_PER_LOGIN: usize = 5;
 /// The start of each key. The sequence and the floor after it are replaced in every iteration.
 const KEY_PREFIX: &str = "~k3Jx9QpL2mZa0123456789.";
 const FIRST_SEQUENCE: u64 = 1_000_000;
@@ -51,6 +55,15 @@ pub const CASES: &[Case] = &[
         turns: 2,
         ..case("POST /messages 200 B to 500 new channels, and their expiry", NEW_CHANNELS, 22.0, expiring_channels)
     },
+    Case {
+        turns: 2,
+        ..case("POST /messages 200 B to 500 new channels, among 30,000", NEW_CHANNELS, 16.0, new_among_many)
+    },
+    Case {
+        turns: 2,
+        ..case("POST /messages 200 B to 500 channels, among 30,000", NEW_CHANNELS, 4.0, existing_among_many)
+    },
+    Case { turns: 2, unit: "user", ..case("a login with five new channels, among 30,000", LOGINS, 400.0, logins) },
     case("publish 200 B, durable, as wrs.js, 16 per read", PIPELINED, 8.0, || as_wrs_js(true, 1)),
     case("publish 200 B, durable, as wrs.js, 16 channels per read", PIPELINED, 14.0, || as_wrs_js(true, PIPELINED)),
     case("publish 200 B, durable, as wrs.js without keys, 16 per read", PIPELINED, 8.0, || as_wrs_js(false, 1)),
@@ -111,7 +124,7 @@ impl Rig {
     fn start(store: &str) -> Result<Self, Failure> {
         let room = json!({"pattern": "pub-sub", "history": {"size": 100}, store: true, "maxMessageRate": -1});
         let live = json!({"pattern": "pub-sub", "maxMessageRate": -1});
-        let device = json!({"pattern": "pub-sub", "history": {"size": 1}, "wildcards": true, "maxMessageRate": -1});
+        let device = json!({"pattern": "pub-sub", "history": {"size": 1}, "wildcards": true, "maxMessageRate": -1, "maxChannels": 100_000});
         let inbox = json!({"pattern": "pub-sub", "history": {"size": 100, "ttl": "30s"}, "timeout": "1m"});
         let namespaces = json!({"room": room, "device": device, "live": live, "inbox": inbox}).to_string();
         let place = if store == "shared" { ("WRS_ENGINE", "redis://engine") } else { ("WRS_DATA_DIR", "data") };
@@ -127,7 +140,7 @@ impl Rig {
                 "ada",
                 SOME_DAY,
                 Duration::from_secs(3_600),
-                r#"{"wrs":{"send":["room:*","live:*","device:*"]}}"#,
+                r#"{"wrs":{"send":["room:*","live:*","device:*"],"receive":["device:*"]}}"#,
             )?,
             partition: Partition::new(MemoryDisk::default(), 7),
             link: options.engine().map(|engine| Link::new(engine, 1, [7; 32], Time::ZERO)),
@@ -305,32 +318,71 @@ fn live_package_post() -> Result<Turn, Failure> {
 }
 
 fn new_channels() -> Result<Turn, Failure> {
-    offline_users(0..)
+    offline_users(0.., WARM_UP_TURNS)
 }
 
 fn existing_channels() -> Result<Turn, Failure> {
-    offline_users((0..WARM_UP_TURNS * NEW_CHANNELS).cycle())
+    offline_users((0..WARM_UP_TURNS * NEW_CHANNELS).cycle(), WARM_UP_TURNS)
 }
 
-/// One message to many offline users, each of whom has or gets a channel with a history. It includes the cleanup seconds later.
-fn offline_users(numbers: impl Iterator<Item = u64> + 'static) -> Result<Turn, Failure> {
+fn new_among_many() -> Result<Turn, Failure> {
+    offline_users(0.., LARGE_CATALOGUE / NEW_CHANNELS)
+}
+
+/// The second pass has another order than the first, in which the channels' memory was allocated.
+fn existing_among_many() -> Result<Turn, Failure> {
+    let scattered = (0..).map(|number| number * 7_919 % LARGE_CATALOGUE);
+    offline_users((0..LARGE_CATALOGUE).chain(scattered), LARGE_CATALOGUE / NEW_CHANNELS)
+}
+
+fn channel_of(user: u64) -> String {
+    format!("device:u{}", user * 7_919 % 1_000_003)
+}
+
+/// Sends one message to the next users. It includes the cleanup seconds later. Returns the number of receipts.
+fn notify(rig: &mut Rig, conn: Conn, data: &str, users: impl Iterator<Item = u64>) -> u64 {
+    let channels: Vec<_> = users.take(NEW_CHANNELS as usize).map(channel_of).collect();
+    let body = format!(r#"{{"messages":[{{"data":{data},"channels":["{}"]}}]}}"#, channels.join(r#"",""#));
+    rig.node.record();
+    rig.node.turn(conn, &backend::request("POST", "/messages", Some(API_TOKEN), &body));
+    rig.wait();
+    String::from_utf8_lossy(&rig.node.take_recording()).matches(r#""status":200"#).count() as u64
+}
+
+/// One message to many offline users, each of whom has or gets a channel with a history.
+fn offline_users(mut users: impl Iterator<Item = u64> + 'static, warm_up_turns: u64) -> Result<Turn, Failure> {
     let mut rig = Rig::start("durable")?;
-    let conn = rig.node.open(0);
-    let data = json!(message());
-    let mut users = numbers.map(|number| number * 7_919 % 1_000_003);
-    let mut turn = move || {
-        let channels: Vec<_> =
-            users.by_ref().take(NEW_CHANNELS as usize).map(|user| format!("device:u{user}")).collect();
-        let body = format!(r#"{{"messages":[{{"data":{data},"channels":["{}"]}}]}}"#, channels.join(r#"",""#));
-        rig.node.record();
-        rig.node.turn(conn, &backend::request("POST", "/messages", Some(API_TOKEN), &body));
-        rig.wait();
-        String::from_utf8_lossy(&rig.node.take_recording()).matches(r#""status":200"#).count() as u64
-    };
-    for _ in 0..WARM_UP_TURNS {
-        turn();
+    let (conn, data) = (rig.node.open(0), json!(message()).to_string());
+    let mut turn = move || notify(&mut rig, conn, &data, &mut users);
+    if (0..warm_up_turns).any(|_| turn() != NEW_CHANNELS) {
+        return Err("a channel was not created".to_owned());
     }
     Ok(Box::new(turn))
+}
+
+/// Users connect together, subscribe to new channels with a history, and leave.
+fn logins() -> Result<Turn, Failure> {
+    let mut rig = Rig::start("durable")?;
+    let (conn, data, mut users) = (rig.node.open(0), json!(message()).to_string(), 0..);
+    if (0..LARGE_CATALOGUE / NEW_CHANNELS).any(|_| notify(&mut rig, conn, &data, &mut users) != NEW_CHANNELS) {
+        return Err("a channel was not created".to_owned());
+    }
+    let upgrade = upgrade_request(&format!("/connect?token={}", rig.jwt), "");
+    let subscribe =
+        |user| masked(Kind::Text, format!(r#"{{"op":"subscribe","channel":"{}"}}"#, channel_of(user)).as_bytes());
+    Ok(Box::new(move || {
+        let conns: Vec<Conn> = (0..LOGINS).map(|_| rig.node.open(0)).collect();
+        rig.node.record();
+        for conn in &conns {
+            rig.node.turn(*conn, &upgrade);
+            rig.node.turn(*conn, &users.by_ref().take(CHANNELS_PER_LOGIN).flat_map(subscribe).collect::<Vec<_>>());
+        }
+        rig.wait();
+        let opened = String::from_utf8_lossy(&rig.node.take_recording()).matches(r#""event":"open""#).count();
+        conns.into_iter().for_each(|conn| rig.node.lose(conn));
+        rig.wait();
+        (opened / CHANNELS_PER_LOGIN) as u64
+    }))
 }
 
 /// Every turn uses the same names, and counts the messages that are the first of their history.

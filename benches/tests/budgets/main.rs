@@ -46,11 +46,10 @@ fn no_case_with_many_channels_exceeds_its_allocation_budget() {
     assert!(check_allocations(true) >= 3);
 }
 
-/// Checks the cases that create 100,000 channels first, or all the others. Returns how many there are.
+/// Checks the cases that create 30,000 or 100,000 channels first, or all the others. Returns how many there are.
 fn check_allocations(many_channels: bool) -> usize {
     let row = |case| Row { case, cost: micro::cost(case).unwrap(), instructions: None };
-    let rows: Vec<Row> =
-        micro::cases().filter(|case| case.name.contains("100,000") == many_channels).map(row).collect();
+    let rows: Vec<Row> = micro::cases().filter(|case| case.name.contains("0,000") == many_channels).map(row).collect();
     assert_eq!(report::broken(&rows, &[]), [""; 0]);
     rows.len()
 }

@@ -1,12 +1,11 @@
 //! The command line, and what the systems have in common.
 
 use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use wrs_benches::arguments::Arguments;
+pub(crate) use wrs_benches::load::scratch::Scratch;
 use wrs_benches::load::server::Server;
 use wrs_benches::load::shipped;
 
@@ -79,46 +78,7 @@ impl Setup {
     }
 
     pub(crate) fn scratch(&self) -> io::Result<Scratch> {
-        static COUNT: AtomicUsize = AtomicUsize::new(0);
-        let number = COUNT.fetch_add(1, Ordering::Relaxed);
-        let path = self.data_dir.join(format!("durable-{}-{number}", std::process::id()));
-        std::fs::create_dir(&path).map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
-        Ok(Scratch(path))
-    }
-}
-
-/// A new directory that is deleted when this is dropped.
-pub(crate) struct Scratch(PathBuf);
-
-impl Scratch {
-    pub(crate) fn path(&self, name: &str) -> String {
-        self.0.join(name).display().to_string()
-    }
-
-    /// Every file below the directory.
-    pub(crate) fn files(&self) -> Vec<PathBuf> {
-        let mut files = Vec::new();
-        list_files(&self.0, &mut files);
-        files
-    }
-
-    /// The disk space that the files take.
-    pub(crate) fn allocated(&self) -> u64 {
-        self.files().iter().filter_map(|file| file.metadata().ok()).map(|metadata| metadata.blocks() * 512).sum()
-    }
-}
-
-/// Skips what a running server deletes meanwhile.
-fn list_files(directory: &Path, files: &mut Vec<PathBuf>) {
-    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
-        let path = entry.path();
-        if path.is_dir() { list_files(&path, files) } else { files.push(path) }
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
+        Scratch::inside(&self.data_dir)
     }
 }
 

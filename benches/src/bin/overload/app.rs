@@ -2,11 +2,11 @@
 
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+pub(crate) use wrs_benches::load::scratch::Scratch;
 use wrs_benches::load::server::Server;
 pub(crate) use wrs_benches::load::tokens::{API_TOKEN, AUTH, jwt, without_quotas};
 
@@ -38,28 +38,6 @@ pub(crate) fn wait_until(what: &str, mut holds: impl FnMut() -> io::Result<bool>
 /// Sends each stream its request.
 pub(crate) fn send_all(streams: &[TcpStream], requests: &[Vec<u8>]) -> io::Result<()> {
     streams.iter().zip(requests).try_for_each(|(mut stream, request)| stream.write_all(request))
-}
-
-/// A directory that is removed when this is dropped.
-pub(crate) struct Scratch(PathBuf);
-
-impl Scratch {
-    pub(crate) fn new() -> io::Result<Self> {
-        let path = std::env::temp_dir().join(format!("wrs-overload-{}", std::process::id()));
-        std::fs::create_dir(&path)?;
-        Ok(Scratch(path))
-    }
-
-    pub(crate) fn path(&self, name: &str) -> String {
-        self.0.join(name).to_string_lossy().into_owned()
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        // Nothing depends on the removal.
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
 }
 
 /// One node that serves all transports. Every user may subscribe to the channels of its namespace `room`.

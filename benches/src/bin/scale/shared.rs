@@ -48,6 +48,16 @@ pub(crate) fn run(run: &Run) -> io::Result<()> {
 
 /// Starts independent relays that share the namespace `bench` in an engine. Without an engine, they form a cluster.
 pub(crate) fn start_relays(run: &Run, engine: Option<&Valkey>, count: usize) -> io::Result<Relay> {
+    start_relays_with(run, engine, count, &[])
+}
+
+/// Like [`start_relays`], with further variables.
+pub(crate) fn start_relays_with(
+    run: &Run,
+    engine: Option<&Valkey>,
+    count: usize,
+    more: &[(&str, &str)],
+) -> io::Result<Relay> {
     let namespaces = json!({ "bench": {
         "pattern": "pub-sub",
         "shared": engine.is_some(),
@@ -57,7 +67,7 @@ pub(crate) fn start_relays(run: &Run, engine: Option<&Valkey>, count: usize) -> 
         "allow": [{ "channels": "bench:*", "may": ["receive", "send"] }],
     }});
     let (namespaces, url) = (without_quotas(namespaces), engine.map(Valkey::url).unwrap_or_default());
-    let settings = [&AUTH[..], &[("WRS_NAMESPACES", &namespaces), ("WRS_ENGINE", &url)]].concat();
+    let settings = [&AUTH[..], &[("WRS_NAMESPACES", &namespaces), ("WRS_ENGINE", &url)], more].concat();
     Relay::start_with(run, run.server(), count, engine.is_none(), &settings)
 }
 

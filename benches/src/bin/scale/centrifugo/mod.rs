@@ -1,6 +1,6 @@
 //! Cells that give wrs and Centrifugo the same work, on one node and on three nodes that share a Valkey or a Redis Cluster.
 //!
-//! Every row starts new servers, and all channels have a history. A ratio above 1 favors wrs.
+//! Every row starts new servers, and gives them 100,000 channels first. All channels have a history. A ratio above 1 favors wrs.
 //!
 //! | Module | Contents |
 //! |---|---|
@@ -44,6 +44,7 @@ pub(crate) fn run(run: &Run) -> io::Result<()> {
 }
 
 fn compare(run: &Run, layout: &str, start: impl Fn() -> io::Result<(Service, Service)>) -> io::Result<()> {
+    let start = || start().and_then(|(ours, theirs)| Ok((ours.filled()?, theirs.filled()?)));
     print("Publishes to two subscribers", layout, &publishes(run, start()?)?)?;
     print("Users who subscribe to five new channels", layout, &alternate(run, start()?, Service::log_in_users)?)?;
     print("Offline users who get one message", layout, &alternate(run, start()?, Service::notify_offline_users)?)

@@ -3,9 +3,11 @@
 use std::io;
 use std::net::TcpStream;
 use std::sync::Arc;
+use std::thread::sleep;
 use std::time::Duration;
 
 use wrs_benches::load::driver::{self, Connection, Limits};
+use wrs_benches::load::scratch::Scratch;
 
 use super::node;
 use super::product::Product;
@@ -20,17 +22,24 @@ use crate::workload::{self, Meter, SUBSCRIBERS, Sample, Workload};
 const WARM_UP_MESSAGES: usize = 5;
 /// This many users subscribe at the same time.
 const CONCURRENT_LOGINS: usize = 100;
-const LOGINS_PER_ROUND: usize = 400;
+const LOGINS_PER_ROUND: usize = 1_000;
 const CHANNELS_PER_LOGIN: usize = 5;
-const BROADCASTS_PER_ROUND: usize = 5;
+const BROADCASTS_PER_ROUND: usize = 20;
 const CHANNELS_PER_BROADCAST: usize = 1_000;
 const IDLE_USERS: usize = 4_000;
+/// The channels that exist before the first round, so that the servers' tables do not fit into the CPU's cache.
+const EXISTING_CHANNELS: usize = 100_000;
+/// A round ends when the servers have been busy for less than a tenth of this time.
+const QUIET_TIME: Duration = Duration::from_millis(50);
+/// Multiplying by this scatters the names, as users' ids do not arrive in order. It is odd, so different numbers stay different.
+const SCATTER: u32 = 2_654_435_761;
 
 pub(crate) struct Service {
     product: Product,
     nodes: Relay,
     engine: Option<Valkey>,
-    /// Users stay connected, so that the work of their departure does not fall into a later round.
+    /// It is dropped after the nodes.
+    _data_directory: Option<Scratch>,
     users: Vec<TcpStream>,
     /// The number of channel names that have been used.
     channels: usize,
@@ -54,8 +63,11 @@ impl Engine<'_> {
 impl Service {
     pub(crate) fn wrs(run: &Run, engine: Option<Engine<'_>>, count: usize) -> io::Result<Service> {
         let engine = engine.map(|engine| engine.start(run)).transpose()?;
-        let nodes = shared::start_relays(run, engine.as_ref(), count)?;
-        Ok(Service { product: Product::Wrs, nodes, engine, users: Vec::new(), channels: 0 })
+        // A node has a data directory, as with `wrs init`, and so writes each new channel to the disk.
+        let directory = engine.is_none().then(Scratch::new).transpose()?;
+        let path = directory.as_ref().map(|directory| directory.path("data")).unwrap_or_default();
+        let nodes = shared::start_relays_with(run, engine.as_ref(), count, &[("WRS_DATA_DIR", &path)])?;
+        Ok(Service { product: Product::Wrs, nodes, engine, _data_directory: directory, users: Vec::new(), channels: 0 })
     }
 
     pub(crate) fn centrifugo(
@@ -70,9 +82,18 @@ impl Service {
             product: Product::Centrifugo,
             nodes: Relay::from_nodes(nodes),
             engine,
+            _data_directory: None,
             users: Vec::new(),
             channels: 0,
         })
+    }
+
+    /// Creates [`EXISTING_CHANNELS`] with one message each.
+    pub(crate) fn filled(mut self) -> io::Result<Service> {
+        while self.channels < EXISTING_CHANNELS {
+            self.notify_offline_users()?;
+        }
+        Ok(self)
     }
 
     /// Backends that publish to random channels with subscribers.
@@ -91,11 +112,13 @@ impl Service {
         Ok(load)
     }
 
-    /// The cost of a user who connects and subscribes to new channels.
+    /// The cost of a user who connects, subscribes to new channels, and leaves.
     pub(crate) fn log_in_users(&mut self) -> io::Result<Sample> {
         let channels = self.new_channels(LOGINS_PER_ROUND * CHANNELS_PER_LOGIN);
         let meter = self.start_meter()?;
         self.connect(&channels, CHANNELS_PER_LOGIN)?;
+        self.users.clear();
+        self.wait_until_quiet()?;
         meter.finish(LOGINS_PER_ROUND as u64)
     }
 
@@ -107,6 +130,7 @@ impl Service {
             [self.nodes.http(0, self.product.broadcaster(channels.chunks(CHANNELS_PER_BROADCAST), &data))?];
         let meter = self.start_meter()?;
         workload::send(&mut backend, 1, BROADCASTS_PER_ROUND)?;
+        self.wait_until_quiet()?;
         meter.finish(channels.len() as u64)
     }
 
@@ -121,6 +145,17 @@ impl Service {
         Ok(memory_after(IDLE_USERS)?.saturating_sub(before) as f64 / IDLE_USERS as f64)
     }
 
+    /// Waits for the work that follows the last response, such as a snapshot or a garbage collection.
+    fn wait_until_quiet(&self) -> io::Result<()> {
+        loop {
+            let before = self.nodes.cpu()?;
+            sleep(QUIET_TIME);
+            if self.nodes.cpu()?.saturating_sub(before) < QUIET_TIME / 10 {
+                return Ok(());
+            }
+        }
+    }
+
     fn start_meter(&self) -> io::Result<Meter> {
         Meter::start(&self.nodes.processes(), self.engine.as_ref().map(Valkey::process))
     }
@@ -128,7 +163,7 @@ impl Service {
     fn new_channels(&mut self, count: usize) -> Arc<[String]> {
         let first = self.channels;
         self.channels += count;
-        (first..self.channels).map(shared::name).collect()
+        (first..self.channels).map(|number| shared::name((number as u32).wrapping_mul(SCATTER) as usize)).collect()
     }
 
     /// Connects one user for every `per_user` channels, and waits until all subscriptions are confirmed.
