@@ -4,8 +4,5 @@ pub mod clock;
 pub mod failure;
 pub mod limits;
 pub mod log;
-// Hidden, because only this project's two servers need it.
-#[cfg(feature = "mimalloc")]
-#[doc(hidden)]
 pub mod memory;
 pub mod output;

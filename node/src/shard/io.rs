@@ -14,6 +14,7 @@ use wrs_core::wire::backlog::{Backlog, Held};
 use crate::net::http2::{Http2, Protocol, Stream};
 use crate::net::watch::Watched;
 use crate::process::log::Log;
+use crate::process::memory::Memory;
 use crate::services::NodeServices;
 use crate::services::bridge::BridgeThread;
 use crate::services::engine::EngineThread;
@@ -45,6 +46,7 @@ pub struct ShardIo<W> {
     pub backlogs: Backlogs,
     pub(crate) http2: Http2,
     pub(crate) connector: Connector,
+    memory: Memory,
     /// Whether clients are still accepted.
     pub listening: bool,
     /// How many shards have drained, as far as this one knows.
@@ -83,6 +85,7 @@ impl<W: Watched> ShardIo<W> {
             backlogs: Backlogs::new(here.0.into(), held),
             http2: Http2::default(),
             connector: Connector::new(),
+            memory: Memory::default(),
             outbox: Outbox::default(),
             resumed: Vec::new(),
             listening: true,
@@ -179,6 +182,15 @@ impl<W: Watched> ShardIo<W> {
     pub(crate) fn count_connection(&self) {
         if let Some(queue) = self.mesh.queue(self.here) {
             queue.load().add();
+        }
+    }
+
+    /// Returns free memory to the operating system if usage has dropped enough.
+    pub fn release_memory(&mut self) {
+        let usage = |queue: &ShardQueue| (queue.load().count(), queue.held().bytes());
+        let all = || self.mesh.queues().iter().map(usage).fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
+        if let Some(queue) = self.mesh.queue(self.here) {
+            self.memory.update(usage(queue), all);
         }
     }
 

@@ -29,7 +29,7 @@ use crate::users::schedules::Schedules;
 const CHECK_INTERVAL_MS: u64 = 250;
 /// The most stored schedules that are read at a time. Other writes wait for the offers of up to two pages.
 const PAGE_SCHEDULES: u32 = 512;
-/// The next page is read while fewer stored schedules than this are in progress, however short the last one was.
+/// The next page is read while at most this many stored schedules are in progress, however short the last one was.
 const IN_PROGRESS_MIN: usize = 32;
 
 /// The state of the pass through the stored schedules that are due.
@@ -151,7 +151,8 @@ impl Scheduler {
     fn continue_pass(&mut self, io: &mut Io) {
         let Some(configured) = self.configured.as_ref().filter(|_| may_have_stored_schedules(io)) else { return };
         let Some(now) = clock(io) else { return };
-        let has_room = self.progress.len() < configured.len() + self.page_length.max(IN_PROGRESS_MIN);
+        // The results of a page arrive together. So the next one is read at once, or the shard and the storage would take turns.
+        let has_room = self.progress.len() <= configured.len() + self.page_length.max(IN_PROGRESS_MIN);
         let after = match &self.pass {
             Pass::Ended(second) if has_room && *second != now / 1_000 => None,
             Pass::Paused(position) if has_room => Some(position.clone()),

@@ -27,6 +27,7 @@ use crate::net::listen::{AcceptedSocket, Port};
 use crate::net::listeners::Listeners;
 use crate::net::watch::{Watched, Watcher};
 use crate::process::clock::WallClock;
+use crate::process::memory;
 use crate::services::completion::{Completion, Connected};
 use crate::shard::conn::Conn;
 use crate::shard::envelope::Envelope;
@@ -272,6 +273,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         if let Some(update) = self.host.backlogs.take_update() {
             self.handle(now, update);
         }
+        self.host.release_memory();
         self.host.wake_pending();
         if !self.host.listening {
             self.listeners.close_to_clients();
@@ -426,6 +428,9 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
         let Some(conn) = self.host.conns.get(id) else { return };
         conn.defer_state.note_read();
         self.bytes_read = self.bytes_read.saturating_add(bytes.len());
+        if bytes.len() >= self.read_buffer {
+            memory::retain_bulk_memory();
+        }
         let protocol = conn.protocol;
         // An HTTP/2 connection is new until its first stream.
         let is_request = protocol == Protocol::Other;
