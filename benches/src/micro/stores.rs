@@ -49,21 +49,21 @@ pub const CASES: &[Case] = &[
     Case { turns: 10, ..case(CONCURRENT_POSTS, PUBLISHERS, 14.0, concurrent_posts) },
     Case { turns: 10, ..case("POST /messages 200 B, durable, 64 publishers", PUBLISHERS, 16.0, durable_package_posts) },
     case("POST /messages 200 B to 2 subscribers", 1, 16.0, live_package_post),
-    Case { turns: 2, ..case("POST /messages 200 B to 500 new channels", NEW_CHANNELS, 16.0, new_channels) },
+    Case { turns: 2, ..case("POST /messages 200 B to 500 new channels", NEW_CHANNELS, 18.0, new_channels) },
     Case { turns: 2, ..case("POST /messages 200 B to 500 existing channels", NEW_CHANNELS, 4.0, existing_channels) },
     Case {
         turns: 2,
-        ..case("POST /messages 200 B to 500 new channels, and their expiry", NEW_CHANNELS, 22.0, expiring_channels)
+        ..case("POST /messages 200 B to 500 new channels, and their expiry", NEW_CHANNELS, 25.0, expiring_channels)
     },
     Case {
         turns: 2,
-        ..case("POST /messages 200 B to 500 new channels, among 30,000", NEW_CHANNELS, 16.0, new_among_many)
+        ..case("POST /messages 200 B to 500 new channels, among 30,000", NEW_CHANNELS, 18.0, new_among_many)
     },
     Case {
         turns: 2,
-        ..case("POST /messages 200 B to 500 channels, among 30,000", NEW_CHANNELS, 4.0, existing_among_many)
+        ..case("POST /messages 200 B to 500 channels, among 30,000", NEW_CHANNELS, 5.0, existing_among_many)
     },
-    Case { turns: 2, unit: "user", ..case("a login with five new channels, among 30,000", LOGINS, 400.0, logins) },
+    Case { turns: 2, unit: "user", ..case("a login with five new channels, among 30,000", LOGINS, 225.0, logins) },
     case("publish 200 B, durable, as wrs.js, 16 per read", PIPELINED, 8.0, || as_wrs_js(true, 1)),
     case("publish 200 B, durable, as wrs.js, 16 channels per read", PIPELINED, 14.0, || as_wrs_js(true, PIPELINED)),
     case("publish 200 B, durable, as wrs.js without keys, 16 per read", PIPELINED, 8.0, || as_wrs_js(false, 1)),

@@ -395,7 +395,7 @@ impl<K: Key, V: Clone, P: Pointer> Node<K, V, P> {
                 let later = own.get_mut(index..=count)?.iter_mut();
                 let (_, value) = later.rfold(None, |moved, slot| std::mem::replace(slot, moved))?;
                 tags.remove(index);
-                if count == 0 || own.len() - count > GROWTH {
+                if own.len() - count > GROWTH {
                     *slots = resized(own, count);
                 }
                 Some(value)
@@ -417,7 +417,7 @@ impl<K: Key, V: Clone, P: Pointer> Node<K, V, P> {
         }
     }
 
-    /// Joins the child at `left` with the next one, if both are leaves, and one is empty or the result can still grow.
+    /// Joins the child at `left` with the next one, if both are leaves, and one has no slots or the result can still grow.
     fn join(routes: &mut Routes, children: &mut P::To<Self>, left: usize) -> bool {
         let Some([Node::Leaf(_, first), Node::Leaf(_, second)]) = children.get(left..left + 2) else { return false };
         // Counting slots instead of entries does not load the leaves.
@@ -521,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn every_version_matches_a_btree_map_and_an_emptied_one_has_no_nodes() {
+    fn every_version_matches_a_btree_map_and_an_emptied_one_is_one_leaf() {
         const KEYS: u64 = 1_500;
         // Consecutive keys, keys with equal tags, keys of every length, the highest ones, and random ones.
         let kinds: [fn(u128) -> u128; 5] = [
@@ -553,7 +553,7 @@ mod tests {
                     versions.push((map.clone(), model.clone()));
                 }
             }
-            assert_eq!(nodes(&map), (BTreeSet::new(), 1));
+            assert_eq!(nodes(&map).1, 1);
             for (map, model) in &versions {
                 nodes(map);
                 assert!(map.iter_after(None).eq(model.iter().map(|(key, value)| (*key, value))));
