@@ -25,7 +25,7 @@ use std::process::ExitCode;
 
 #[cfg(target_os = "linux")]
 #[global_allocator]
-static ALLOCATOR: wrs_node::process::memory::Allocator = wrs_node::process::memory::Allocator;
+static ALLOCATOR: wrs_node::process::allocator::Allocator = wrs_node::process::allocator::Allocator;
 
 #[cfg(target_os = "linux")]
 fn main() -> ExitCode {

@@ -11,7 +11,7 @@ mod tasks;
 
 use std::process::ExitCode;
 
-use wrs_node::process::memory::Allocator;
+use wrs_node::process::allocator::Allocator;
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;

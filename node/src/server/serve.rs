@@ -40,7 +40,7 @@ pub fn prepare_node(
     Ok((node, make_shard))
 }
 
-/// Starts the threads for memory, JWT keys, the bridge, the engine and the outbox, and returns the handler for the node's signals.
+/// Starts the threads for the allocator, JWT keys, the bridge, the engine and the outbox, and returns the handler for the node's signals.
 /// Call it once, before the shards start.
 ///
 /// # Errors
@@ -48,7 +48,7 @@ pub fn prepare_node(
 pub fn start_services(node: &Node, mesh: &Mesh, options: &Options) -> Result<SignalHandler, Failure> {
     let config = &node.boot.config;
     #[cfg(feature = "mimalloc")]
-    crate::process::memory::start_releasing()
+    crate::process::allocator::start_releasing()
         .map_err(Failure::cannot("cannot start the thread that releases memory"))?;
     mesh.start_reloading(config.clone(), options, node.log.clone())
         .map_err(Failure::cannot("cannot start the thread that loads JWT keys"))?;

@@ -74,7 +74,7 @@ pub fn main_with_options(
             }
             Command::Client(command, arguments) => {
                 #[cfg(feature = "mimalloc")]
-                crate::process::memory::allow_huge_pages();
+                crate::process::allocator::allow_huge_pages();
                 return wrs_client::run_subcommand(command, &arguments, &config, &options);
             }
             Command::Help => print_line(&help_of(program)),
