@@ -101,7 +101,7 @@ mod tests {
                     block = Allocator.realloc(block, layout, size);
                     layout = Layout::from_size_align(size, align).unwrap();
                     assert_eq!((block.cast::<[u8; 16]>().read(), block.addr() % align), (KEPT, 0));
-                    assert_eq!(mimalloc::sys::mi_is_in_heap_region(block.cast()), size <= SMALL_BYTES_MAX);
+                    assert_eq!(mimalloc::sys::mi_any_heap_contains(block.cast()), size <= SMALL_BYTES_MAX);
                 }
                 Allocator.dealloc(block, layout);
             }
