@@ -365,8 +365,9 @@ impl<K: Key, V: Clone, P: Pointer> Node<K, V, P> {
                 if count == own.len() {
                     *slots = resized(own, count + 1);
                 }
-                if let Some(later) = P::edit(slots).get_mut(index..=count) {
-                    later.iter_mut().fold(Some((key, value)), |moved, slot| std::mem::replace(slot, moved));
+                let mut moved = Some((key, value));
+                for slot in P::edit(slots).get_mut(index..=count).unwrap_or_default() {
+                    std::mem::swap(slot, &mut moved);
                 }
                 tags.insert(index, key.bits());
                 Insertion::Done(None)
