@@ -69,11 +69,10 @@ impl Block {
 
     /// The first span that ends after `position`, or backwards the last that starts before it.
     pub(super) fn find(&self, position: &[u8], direction: Direction) -> Result<Option<usize>, StoreError> {
-        let parts = self.parts().ok_or_else(malformed)?;
-        let (mut low, mut high) = (0, self.count());
+        let (parts, mut low, mut high) = (self.parts(), 0, self.count());
         while low < high {
             let middle = low.midpoint(high);
-            let span = parts.span(middle).ok_or_else(malformed)?;
+            let span = parts.and_then(|parts| parts.span(middle)).ok_or_else(malformed)?;
             let is_before = if direction == Direction::Forward { span.end <= position } else { span.key < position };
             if is_before {
                 low = middle + 1;
