@@ -15,7 +15,6 @@ mod service;
 use std::io;
 
 use self::service::{Engine, Service};
-use crate::requests::print_efficiency;
 use crate::run::{Run, print_ratio};
 use crate::workload::Sample;
 
@@ -63,11 +62,18 @@ fn alternate(
     run.alternate(|| load(&mut ours), || load(&mut theirs))
 }
 
+/// Compares the means. A median would leave out Centrifugo's garbage collections and the snapshots of wrs, which few rounds have.
 fn print(work: &str, layout: &str, rounds: &[(Sample, Sample)]) -> io::Result<()> {
-    print_efficiency(&format!("{work}, {layout} ÷ Centrifugo"), "", rounds)?;
+    let print_mean = |part: &str, micros: fn(&Sample) -> f64| {
+        let costs = rounds.iter().map(|(ours, theirs)| (micros(ours), micros(theirs)));
+        let (ours, theirs) = costs.fold((0.0, 0.0), |sums, round| (sums.0 + round.0, sums.1 + round.1));
+        let rate = |sum: f64| 1e3 * rounds.len() as f64 / sum;
+        let name = format!("{work}, {layout}{part} ÷ Centrifugo");
+        print_ratio(&name, "", "k per CPU-second", [(rate(ours), rate(theirs))].into_iter())
+    };
+    print_mean("", |sample| sample.cpu_micros)?;
     if rounds.iter().any(|(ours, _)| ours.engine_micros > 0.0) {
-        let rates = rounds.iter().map(|(ours, theirs)| (1e3 / ours.engine_micros, 1e3 / theirs.engine_micros));
-        print_ratio(&format!("{work}, {layout}, only the engine ÷ Centrifugo"), "", "k per CPU-second", rates)?;
+        print_mean(", only the engine", |sample| sample.engine_micros)?;
     }
     Ok(())
 }

@@ -66,7 +66,9 @@ impl Service {
         // A node has a data directory, as with `wrs init`, and so writes each new channel to the disk.
         let directory = engine.is_none().then(Scratch::new).transpose()?;
         let path = directory.as_ref().map(|directory| directory.path("data")).unwrap_or_default();
-        let nodes = shared::start_relays_with(run, engine.as_ref(), count, &[("WRS_DATA_DIR", &path)])?;
+        // With the limit of `wrs init`, no message is evicted, as in Centrifugo.
+        let settings = [("WRS_DATA_DIR", path.as_str()), ("WRS_HISTORY_MEMORY", "384MiB")];
+        let nodes = shared::start_relays_with(run, engine.as_ref(), count, &settings)?;
         Ok(Service { product: Product::Wrs, nodes, engine, _data_directory: directory, users: Vec::new(), channels: 0 })
     }
 
