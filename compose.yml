@@ -7,7 +7,7 @@
 #   curl -H "Authorization: Bearer $(cat deploy/secrets/api-token)" http://localhost:8080/channels -d '{"pattern":"pub-sub"}'
 
 x-node: &node
-  image: ${WRS_IMAGE:-wrs:0.12.0}
+  image: ${WRS_IMAGE:-wrs:0.13.0}
   restart: unless-stopped
   environment: &environment
     WRS_SEEDS: wrs-1:4000 wrs-2:4000 wrs-3:4000

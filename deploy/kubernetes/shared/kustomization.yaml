@@ -15,4 +15,4 @@ images:
   # Set newName to the image that you built from the Dockerfile and pushed.
   - name: wrs
     newName: wrs
-    newTag: 0.12.0
+    newTag: 0.13.0
