@@ -51,15 +51,6 @@ impl TaskOptions {
         let delay = self.delay.as_ref().map(|delay| format!("delay={delay}"));
         [delay, at, group, replace, priority].into_iter().flatten().collect()
     }
-
-    /// Fails if an older node has ignored the priority. The receipt of a repeat describes the first request instead.
-    fn check_receipt(&self, receipt: &Response) -> Result<(), Failure> {
-        let has = |field| receipt_field(receipt, field).is_some();
-        if self.priority == 0 || has("priority") || has("repeated") {
-            return Ok(());
-        }
-        Err(Failure::refused("the task was added, but the node has ignored --priority, which needs wrs 0.12"))
-    }
 }
 
 /// Publishes all messages in order. Those that queue up during a request are batched into the next one. With `receipts`, each
@@ -110,7 +101,6 @@ pub(crate) async fn send(
             }
         }
         let response = poster.post_together(&gathered).await?;
-        poster.task.check_receipt(&response)?;
         if poster.key.is_some() && !receipt_field(&response, "cursor").is_some_and(|cursor| cursor.is_string()) {
             remark("warning: --key has no effect, because the channel stores no messages");
         }

@@ -460,23 +460,17 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     await soon(async () => /^group-full.*"acme"/.test(await cells('Refusals', 'Reason')), true);
   });
 
-  test('until all nodes are upgraded, the groups are unknown, and a bulk action needs consent to include uncounted tasks', async (t) => {
+  test('while the groups of an older release are counted, a bulk action needs consent to include uncounted tasks', async (t) => {
     const queue = 'jobs:mixed';
     await relay.publish(queue, 'task', { group: 'acme' });
-    const { page, open, cells, counts, pretend } = await openConsole(t, 'queues', /status of 503/);
+    const { page, open, cells, counts } = await openConsole(t, 'queues');
     t.after(() => relay.deleteChannel(queue));
-    for (const name of [queue, (await manage(node, 'GET', `/channels/${queue}`)).id]) await pretend(`/channels/${name}`, () => ({ asOf: undefined }));
-    let requests = 0;
-    await page.route(({ pathname }) => pathname.endsWith('/groups'), (route) => {
-      requests++;
-      return route.fulfill({ status: 503, json: { detail: 'Upgrade all nodes.' } });
-    });
+    await page.route(({ pathname }) => pathname.endsWith('/groups'), (route) => route.fulfill({ json: { data: { groups: [], complete: false } } }));
     await open(`channel?id=${queue}`);
     await soon(async () => [await counts(), await cells('Ready tasks', 'Task')], [['1', '0', '0', '0', '0'], ['task']]);
-    assert.equal(requests, 0, 'opening a queue must not switch the storage format');
     await page.getByLabel('Only this group').fill('acme');
-    await page.getByText('The groups cannot be shown. Upgrade all nodes.').waitFor();
-    assert.deepEqual(await counts(), Array(5).fill('–'));
+    await page.getByText('The tasks of an older release are still being counted').waitFor();
+    await soon(counts, Array(5).fill('–'));
 
     await page.getByRole('button', { name: 'Cancel all ready tasks of group acme' }).click();
     const consent = page.getByLabel('Include tasks that are not counted here');

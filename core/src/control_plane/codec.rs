@@ -12,7 +12,6 @@ use super::storage_codec;
 use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{Permissions, ScopedToken, ScopedTokenId};
 use crate::base::id::{ChannelId, NodeSession};
-use crate::base::versions::{COPYING_SINCE, GROUP_CONTROLS_SINCE};
 use crate::model::catalogue::{Command, CreationLimits, Removal};
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
@@ -23,8 +22,8 @@ use crate::record::channel_codec::{
 };
 use crate::record::fields::{Reader, put_blob, put_member, put_option};
 use crate::record::versions::{
-    APPS_SINCE, CONVERSIONS_SINCE, FEATURE_UPDATES_SINCE, FIRST_VERSION, FORMAT_7_SINCE, SCOPED_TOKENS_SINCE,
-    STORAGE_SINCE, TASKS_SINCE, UPDATES_SINCE, WEBHOOKS_SINCE,
+    APPS_SINCE, CONVERSIONS_SINCE, COPYING_SINCE, FEATURE_UPDATES_SINCE, FIRST_VERSION, FORMAT_7_SINCE, FORMAT_8_SINCE,
+    SCOPED_TOKENS_SINCE, STORAGE_SINCE, TASKS_SINCE, UPDATES_SINCE, WEBHOOKS_SINCE,
 };
 use crate::record::{hook_options, hooks};
 use crate::webhook::HookChange;
@@ -104,7 +103,7 @@ impl Logged {
             Command::Storage(StorageCommand::Version11Used) => 11,
             Command::Storage(StorageCommand::Version12Used) => 12,
             Command::Storage(StorageCommand::Format7Used) => FORMAT_7_SINCE,
-            Command::Storage(StorageCommand::Format8Used) => GROUP_CONTROLS_SINCE,
+            Command::Storage(StorageCommand::Format8Used) => FORMAT_8_SINCE,
             Command::Storage(StorageCommand::Found(_) | StorageCommand::Purged(_)) => STORAGE_SINCE,
             Command::Storage(StorageCommand::Replace(StorageState {
                 founding: _,
@@ -113,7 +112,7 @@ impl Logged {
                 has_format_8,
             })) => {
                 if *has_format_8 {
-                    GROUP_CONTROLS_SINCE
+                    FORMAT_8_SINCE
                 } else if *has_format_7 {
                     FORMAT_7_SINCE
                 } else {

@@ -21,7 +21,7 @@ use crate::model::name::ChannelName;
 use crate::model::revocations::Revocation;
 use crate::model::settings_tests::examples;
 use crate::model::storage::{StorageCommand, StorageState};
-use crate::record::versions::{ESCAPES_SINCE, FORMAT_7_SINCE};
+use crate::record::versions::{ESCAPES_SINCE, FORMAT_7_SINCE, FORMAT_8_SINCE};
 use crate::webhook::{BodyFormat, Hook, HookChange, HookId, RequestOptions};
 
 fn id(number: u128) -> ChannelId {
@@ -69,7 +69,7 @@ fn every_kind_of_record_raises_the_label() {
         ),
         (storage(6), 6),
         (storage(7), FORMAT_7_SINCE),
-        (storage(8), crate::base::versions::GROUP_CONTROLS_SINCE),
+        (storage(8), FORMAT_8_SINCE),
         (Command::create(id(2), escaped()), ESCAPES_SINCE),
     ] {
         let catalogue = catalogue_after([Command::create(channel, with_history()), command.clone()]);
@@ -95,7 +95,7 @@ fn a_backup_and_its_restore_have_the_label_of_their_last_channel() {
         assert_eq!(backup[0], expected, "{}", setting.name);
         let random = &mut Random::from_key([0; 32]);
         let files = bootstrap(read_snapshot(&backup.into()).unwrap(), NodeId(1), random);
-        assert_eq!(Segment::decode(&files[0].1).unwrap().is_marked, expected > 13, "{}", setting.name);
+        assert!(Segment::decode(&files[0].1).unwrap().is_marked, "{}", setting.name);
         assert_eq!(disk::read_log(files, random).unwrap().1.unwrap().log_version, expected, "{}", setting.name);
     }
 }

@@ -40,7 +40,6 @@ use super::{Cluster, Directive, State, label, storage_codec};
 use crate::auth::tokens::ScopedToken;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeSession};
-use crate::base::versions::{COPYING_SINCE, CUSTOMIZED_SINCE};
 use crate::model::catalogue::{Catalogue, Command};
 use crate::model::channel::{Channel, Properties};
 use crate::model::chosen::Chosen;
@@ -51,8 +50,8 @@ use crate::record::channel_codec::{
 };
 use crate::record::fields::{Reader, put_count, put_member};
 use crate::record::versions::{
-    APPS_SINCE, FIRST_VERSION, HANDOVER_SINCE, PRESENCE_STATE_SINCE, SCOPED_TOKENS_SINCE, SHARED_SINCE, STORAGE_SINCE,
-    UPDATES_SINCE, WEBHOOKS_SINCE,
+    APPS_SINCE, COPYING_SINCE, CUSTOMIZED_SINCE, FIRST_VERSION, HANDOVER_SINCE, PRESENCE_STATE_SINCE,
+    SCOPED_TOKENS_SINCE, SHARED_SINCE, STORAGE_SINCE, UPDATES_SINCE, WEBHOOKS_SINCE,
 };
 use crate::record::{hook_options, hooks};
 use crate::webhook::{Hook, HookId};

@@ -7,7 +7,7 @@
 //! - A node is admitted only if it can read every entry that the log has ever contained.
 //!
 //! Both rules consider the applied state and the entries that this leader has appended since. For example, if a node of
-//! version 13 joins while a change that needs version 14 is being proposed, the leader appends whichever comes first and
+//! version 14 joins while a change that needs version 15 is being proposed, the leader appends whichever comes first and
 //! rejects the other.
 //!
 //! A node that was rolled back becomes live only after its older version is in the member table (`leader`).

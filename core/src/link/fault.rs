@@ -105,8 +105,8 @@ impl fmt::Display for LinkFault {
             }
             LinkFault::Version { newest, .. } if *newest < PROTOCOL_MIN => write!(
                 f,
-                "the peer runs a version of wrs before 0.11 (protocol version {newest}), which cannot share a cluster with this one; \
-                 upgrade all nodes to 0.11 first"
+                "the peer runs a version of wrs before 0.12 (protocol version {newest}), which cannot share a cluster with this one; \
+                 upgrade all nodes to 0.12 first"
             ),
             LinkFault::Version { oldest, newest } => {
                 write!(f, "the peer supports protocol versions {oldest} to {newest}, none of which this node supports")

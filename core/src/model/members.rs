@@ -177,12 +177,6 @@ impl Members {
         self.sessions.keys().copied()
     }
 
-    /// Iterates in order over the live sessions of the members that support a protocol version.
-    pub(crate) fn live_sessions_since(&self, version: u8) -> impl Iterator<Item = NodeSession> + '_ {
-        let supports = move |node| self.get(node).is_some_and(|member| member.version >= version);
-        self.sessions.iter().filter(move |(_, node)| supports(**node)).map(|(session, _)| *session)
-    }
-
     /// Returns whether this node and all other members have a data directory.
     pub(crate) fn have_data_dirs(&self, config: &Config) -> bool {
         config.data_dir.is_some() && self.nodes.values().all(Member::has_data_dir)

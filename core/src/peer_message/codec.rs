@@ -88,7 +88,8 @@ macro_rules! byte_enums {
 
 byte_enums! {
     Step { Decide = 0, Send = 1, }
-    AssignmentRule { WholePull = 0, WholeRequest = 1, Pull = 2, Request = 3, }
+    // Releases before 0.12 used 0.
+    AssignmentRule { WholeRequest = 1, Pull = 2, Request = 3, }
     Verdict { Admitted = 0, NodeFull = 1, ChannelFull = 2, AddressFull = 3, Absent = 4, Undecided = 5, }
 }
 

@@ -49,12 +49,7 @@ fn verdict() -> impl Strategy<Value = Verdict> {
 }
 
 fn rule() -> impl Strategy<Value = AssignmentRule> {
-    prop::sample::select(vec![
-        AssignmentRule::Pull,
-        AssignmentRule::Request,
-        AssignmentRule::WholePull,
-        AssignmentRule::WholeRequest,
-    ])
+    prop::sample::select(vec![AssignmentRule::Pull, AssignmentRule::Request, AssignmentRule::WholeRequest])
 }
 
 fn result() -> impl Strategy<Value = AssignmentResult> {

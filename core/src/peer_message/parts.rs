@@ -105,20 +105,8 @@ pub enum AssignmentRule {
     Pull,
     /// A fan-in-out request: to the head of the queue, and never to the publisher.
     Request,
-    /// Like `Pull`, but all messages or none. A node of 0.11 asks for it while a dead member has an older version.
-    WholePull,
     /// Like `Request`, but all messages or none, because they have one receipt.
     WholeRequest,
-}
-
-impl AssignmentRule {
-    /// The same rule for all messages of a batch or none.
-    pub(crate) fn whole(self) -> Self {
-        match self {
-            AssignmentRule::Pull | AssignmentRule::WholePull => AssignmentRule::WholePull,
-            AssignmentRule::Request | AssignmentRule::WholeRequest => AssignmentRule::WholeRequest,
-        }
-    }
 }
 
 /// The owner's decision about a batch.

@@ -21,7 +21,6 @@ use crate::base::error_code::ErrorCode;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::name::has_escape;
 use crate::base::time::Time;
-use crate::base::versions::GROUP_CONTROLS_SINCE;
 use crate::broker::Broker;
 use crate::broker::bus::interface::Subscribe;
 use crate::codec::handshake;
@@ -212,11 +211,6 @@ pub(super) fn require_manager(grant: &Grant, what: &str) -> Result<(), Problem> 
 pub(super) fn needs_upgrade() -> Problem {
     let detail = "A node runs an older version that does not support this. Retry after all of them have been upgraded.";
     Problem::unavailable(detail, RETRY_AFTER)
-}
-
-/// Refuses a feature of [`GROUP_CONTROLS_SINCE`] until all nodes are upgraded.
-pub(super) fn require_group_controls(broker: &Broker) -> Result<(), Problem> {
-    if broker.members().all_support(GROUP_CONTROLS_SINCE) { Ok(()) } else { Err(needs_upgrade()) }
 }
 
 /// The error for a refused publish. `group-full` names the group: that of the task, or else that of the publisher's user.

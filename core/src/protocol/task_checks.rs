@@ -4,7 +4,7 @@ use ::http::Method;
 use wrs_storage::protocol::Wait;
 
 use super::io::Io;
-use super::request::{check_due_time, check_group_escapes, is_queue, require_group_controls, require_manager};
+use super::request::{check_due_time, check_group_escapes, is_queue, require_manager};
 use crate::api;
 use crate::api::problem::{Problem, malformed};
 use crate::auth::grant::Grant;
@@ -82,7 +82,7 @@ fn check_priority(broker: &Broker, grant: &Grant, has_group: bool) -> Result<(),
              Remove one, or use a queue with \"ordered\":false.",
         ));
     }
-    require_group_controls(broker)
+    Ok(())
 }
 
 /// A task that keeps failing blocks its group, so a user gets only their own, and never that of a schedule.

@@ -11,13 +11,12 @@ use wrs_storage::protocol::{LeaseLimits, Rate};
 
 use super::fields::{Reader, put_blob, put_option};
 use super::versions::{
-    APPS_SINCE, ESCAPES_SINCE, FORMAT_7_SINCE, HISTORIES_SINCE, LEASE_LIMITS_SINCE, PRESENCE_STATE_SINCE, SHARED_SINCE,
-    STORAGE_SINCE, TASKS_SINCE, UPDATES_SINCE,
+    APPS_SINCE, COPYING_SINCE, CUSTOMIZED_SINCE, ESCAPES_SINCE, FORMAT_7_SINCE, HISTORIES_SINCE, LEASE_LIMITS_SINCE,
+    PRESENCE_STATE_SINCE, SHARED_SINCE, STORAGE_SINCE, TASKS_SINCE, UPDATES_SINCE,
 };
 use crate::auth::admission::TokenHash;
 use crate::auth::channel_pattern::ChannelPattern;
 use crate::base::id::ChannelId;
-use crate::base::versions::{COPYING_SINCE, CUSTOMIZED_SINCE};
 use crate::model::channel::{
     Channel, ChannelText, Conversion, Properties, QueueFeatures, QueueSettings, Retention, Slow, Storage,
 };

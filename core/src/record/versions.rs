@@ -30,3 +30,11 @@ pub(crate) const CONVERSIONS_SINCE: u8 = 13;
 pub(crate) const ESCAPES_SINCE: u8 = 13;
 /// Unordered queues, `groupSize`, and the mark that the store has format 7.
 pub(crate) const FORMAT_7_SINCE: u8 = 13;
+/// The conversion of a channel to a durable one with its history (`Command::Convert`).
+pub(crate) const COPYING_SINCE: u8 = 14;
+/// What a request has changed in a channel's settings (`Properties::is_customized` and `Properties::chosen`).
+pub(crate) const CUSTOMIZED_SINCE: u8 = 14;
+/// The markers by which a durable feed learns that sources in memory were lost.
+pub(crate) const FEED_MARKERS_SINCE: u8 = 14;
+/// The mark that the store has format 8.
+pub(crate) const FORMAT_8_SINCE: u8 = 14;

@@ -73,7 +73,7 @@ const MIB: usize = 1024 * KIB;
 /// The newest cluster protocol version. A node writes it once all members support it.
 pub const PROTOCOL: u8 = 15;
 /// The oldest version that a peer may have: that of the previous release.
-pub const PROTOCOL_MIN: u8 = 13;
+pub const PROTOCOL_MIN: u8 = 14;
 /// The most shards of a node.
 pub(crate) const SHARDS_MAX: u16 = 1_024;
 

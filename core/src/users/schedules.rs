@@ -273,7 +273,7 @@ impl Schedules {
     /// The digest by which nodes compare their schedules. It is 0 without any.
     pub(crate) fn digest(&self) -> u64 {
         let fields = |schedule: &Arc<Schedule>| {
-            // Each parse may round a float. A node of 0.11 parses the data twice, and must get the same digest.
+            // Each parse may round a float. A node of 0.12 parses the data twice, and must get the same digest.
             let parse = |json: &str| serde_json::from_str::<Value>(json).ok();
             let data = schedule.data.as_deref().and_then(parse).and_then(|data| parse(&data.to_string()));
             json!([schedule.name, schedule.queue.as_str(), schedule.definition, data])

@@ -113,10 +113,10 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
         const attempt = first ?? { key: crypto.getRandomValues(new Uint32Array(4)).join('-'), time: Date.now() };
         attempts.set(task, attempt);
         const resent = first && Math.max(0, Date.now() - first.time);
-        /** @type {{ data: { cursor: string, priority?: number } }} */
+        /** @type {{ data: { cursor: string } }} */
         const receipt = await request(path('channels', id, 'messages'), { method: 'POST', query: { ...query, resent }, text: data.value, key: attempt.key });
         queue.onChange();
-        return withId('Added task ', receipt.data.cursor, receipt.data.priority === query.priority ? '.' : ', but without its priority, because a node is not upgraded.');
+        return withId('Added task ', receipt.data.cursor, '.');
       },
     });
   }
@@ -216,7 +216,6 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
       update(counts[states.indexOf('finished')], channel.queue?.keep ? `last ${duration(channel.queue.keep)}` : 'not kept');
       latest = channel;
       if (!selectedGroup()) fillTiles(channel);
-      groups.show(channel);
     },
   };
 }

@@ -3,12 +3,12 @@
 import { describe } from './api.js';
 import { html, update } from './dom.js';
 import { NONE, bytes, exact } from './format.js';
-import { POLL_MS, poll } from './poll.js';
+import { poll } from './poll.js';
 import { pauseGroupButton } from './queue_pause.js';
 import { pausedBadge } from './queue_state.js';
 import { Table } from './table.js';
 import { cancelGroupButton } from './task_actions.js';
-import { lacksGroups, readGroups } from './task_requests.js';
+import { readGroups } from './task_requests.js';
 import { badge, card, code, notice } from './widgets.js';
 
 /** @import { Group, State } from './task_requests.js' */
@@ -16,8 +16,6 @@ import { badge, card, code, notice } from './widgets.js';
 const SHOWN_AT_FIRST = 5;
 /** The largest page of `GET /groups`. */
 const SHOWN_MAX = 100;
-/** An upgrade takes long, and each refused request would appear among the refusals. */
-const UNAVAILABLE_MS = 30000;
 /** @type {[State, string][]} */
 const COUNTS = [['ready', 'Ready'], ['delayed', 'Delayed'], ['blocked', 'Blocked'], ['leased', 'Leased'], ['dead', 'Dead']];
 
@@ -46,9 +44,6 @@ export function groupCard(signal, queue, { selected, select, onCounts }) {
     { title: 'Actions', kind: 'actions', cell: (group) => html('div', { class: 'buttons' }, pauseGroupButton(queue, group), group.tasks > group.dead && cancelGroupButton(queue, group.group)) },
   ]);
   let limit = SHOWN_AT_FIRST;
-  let isUnavailable = false;
-  /** Asking for groups switches a store of 0.11 to the new format, which rules out a rollback. Only opening a queue must not do that. */
-  let hasNewFormat = false;
   const [hint, warning] = [html('p', { class: 'hint' }), notice('warn')];
   const all = html('button', { type: 'button', class: 'small', click: () => select('') }, 'Show all groups');
   const more = html('button', { type: 'button', class: 'small', click() { limit = limit === SHOWN_MAX ? SHOWN_AT_FIRST : SHOWN_MAX; refresh(); } });
@@ -59,10 +54,6 @@ export function groupCard(signal, queue, { selected, select, onCounts }) {
   const refresh = poll(signal, async (signal) => {
     const group = selected();
     all.hidden = !group;
-    if (!group && !hasNewFormat) {
-      element.hidden = true;
-      return;
-    }
     const { groups, complete } = await readGroups(queue, group ? { group } : { limit: Math.min(limit + 1, SHOWN_MAX) }, signal);
     const paused = group ? [] : (await readGroups(queue, { paused: 'true', limit: Math.min(limit + 1, SHOWN_MAX) }, signal)).groups;
     const largest = groups.slice(0, limit);
@@ -76,22 +67,12 @@ export function groupCard(signal, queue, { selected, select, onCounts }) {
     if (group) onCounts(complete ? groups[0] : undefined);
   }, (error) => {
     table.element.hidden = Boolean(error);
-    if (!error) return isUnavailable = false;
+    if (!error) return;
     element.hidden = false;
     update(hint);
     warning.show(`The groups cannot be shown. ${describe(error)}`);
     onCounts();
-    return isUnavailable = lacksGroups(error);
-  }, () => isUnavailable ? UNAVAILABLE_MS : POLL_MS);
+  });
 
-  return {
-    element,
-    refresh,
-    /** @param {import('./channels.js').Channel} channel */
-    show({ asOf }) {
-      if (hasNewFormat || !asOf) return;
-      hasNewFormat = true;
-      refresh();
-    },
-  };
+  return { element, refresh };
 }

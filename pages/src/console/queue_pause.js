@@ -50,7 +50,6 @@ function askToChange({ id, label: name, token, onChange }, { route, label, resul
       /** @type {{ data?: PauseState | null }} */
       const { data } = await request(path('channels', id, route), { method: 'POST', query: { token, group }, body });
       onChange();
-      if (group && data?.group !== group) return withId(`${result} the whole queue `, name, ', because a node that is not upgraded has ignored the group.');
       return withId(`${result} ${kind}`, group ?? name, `${pauseEnd(data ?? {})}.`);
     },
   });

@@ -59,11 +59,10 @@ function runButton({ id, token, onChange }, cursor) {
  */
 async function change({ id, token, onChange }, action, cursor, selection = {}) {
   const resource = path('channels', id, action === 'cancel' ? 'tasks' : 'dead', cursor, action);
-  /** @type {{ data: { count: number, asOf?: string } }} */
+  /** @type {{ data: { count: number } }} */
   const { data } = await request(resource, { method: 'POST', query: { token, ...selection }, timeout: CHANGE_TIMEOUT_MS });
   onChange();
-  const ignored = selection.asOf && !data.asOf ? ' A node that is not upgraded has also included tasks that were not counted.' : '';
-  return `${ACTIONS[action].result} ${counted(data.count, 'task')}.${ignored}`;
+  return `${ACTIONS[action].result} ${counted(data.count, 'task')}.`;
 }
 
 /**
@@ -89,7 +88,7 @@ function askToChangeAll(queue, action, { state, group }, { title, effect }) {
       update(count, Number.isNaN(total) ? 'unknown' : exact(total), !state && Boolean(counts.leased) && `, and ${exact(counts.leased)} leased`);
       asOf = counts.asOf ?? undefined;
       update(consent, ...asOf ? [html('p', { class: 'hint' }, 'Tasks that arrive after this count are not affected.')] : [
-        html('p', { class: 'notice warn' }, 'The server cannot limit this change to counted tasks yet, for example during an upgrade.'),
+        html('p', { class: 'notice warn' }, 'The server cannot limit this change to counted tasks yet, because it is still counting those of an older release.'),
         html('label', { class: 'check' }, html('input', { type: 'checkbox', required: true }), 'Include tasks that are not counted here'),
       ]);
     },

@@ -1,6 +1,6 @@
 // Reads tasks, their records and their groups from the API.
 
-import { hasStatus, isAbsent, path, request, requestText } from './api.js';
+import { path, request, requestText } from './api.js';
 
 /**
  * @typedef {object} Task
@@ -98,12 +98,9 @@ export async function readGroups({ id, token }, query, signal) {
   return (await request(path('channels', id, 'groups'), { query: { ...query, token }, signal })).data;
 }
 
-/** @param {unknown} error Whether the cluster cannot list groups now. A node of 0.11 does not have the route. */
-export const lacksGroups = (error) => hasStatus(error, 503) || (hasStatus(error, 404) && !isAbsent(error));
-
 /**
- * Counts the tasks of a queue or a group. `asOf` limits a bulk action to these tasks. It is missing while nodes are not upgraded, and
- * while the server is still counting the groups of an older release.
+ * Counts the tasks of a queue or a group. `asOf` limits a bulk action to these tasks. It is missing while the server is still
+ * counting the groups of an older release.
  * @param {import('./task_actions.js').Queue} queue
  * @param {string} [group]
  * @returns {Promise<Partial<Record<State, number | null>> & { asOf?: string | null }>}
@@ -112,13 +109,8 @@ export async function countTasks(queue, group) {
   const readQueue = async () => (await request(path('channels', queue.id), { query: { token: queue.token } })).data;
   const whole = group ? {} : await readQueue();
   if (whole.asOf) return whole;
-  try {
-    // A store of an older release has `asOf` from its first request for groups on.
-    const { groups, complete, asOf } = await readGroups(queue, { group });
-    if (!group) return await readQueue();
-    return complete ? { ...groups[0], asOf } : {};
-  } catch (error) {
-    if (!lacksGroups(error)) throw error;
-    return whole;
-  }
+  // A store of an older release has `asOf` from its first request for groups on.
+  const { groups, complete, asOf } = await readGroups(queue, { group });
+  if (!group) return await readQueue();
+  return complete ? { ...groups[0], asOf } : {};
 }

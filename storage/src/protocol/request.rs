@@ -145,7 +145,7 @@ pub enum Request {
     /// The shard's clock, in milliseconds since 1970. The partition derives its wall clock from these reports.
     ReportClock(u64),
     /// Like `AckAndTake` if it has `acks`, and otherwise like `Take`. Without `acks`, a `limit` of 0 cancels the waiting takes of
-    /// the same worker and channel. A leader of 0.11 lets them wait.
+    /// the same worker and channel.
     TakeWith {
         ticket: u64,
         channel: ChannelKey,
@@ -177,7 +177,7 @@ pub enum Request {
         ticket: u64,
         query: ScheduleQuery,
     },
-    /// The partition switches to storage format 8, unless it has it. Every node must support protocol version 14.
+    /// The partition switches to storage format 8, unless it has it.
     UseFormat8,
     /// `Response::Groups` follows.
     Groups {
@@ -278,7 +278,7 @@ pub enum Operation {
     },
     /// Changes a stored schedule. The write's channel is ignored.
     Schedule(Box<ScheduleChange>),
-    /// Copies a part of a history from memory. It needs protocol version 14 on every node, but writes only rows of format 3.
+    /// Copies a part of a history from memory. It writes only rows of format 3.
     Import(Box<Import>),
     /// Does one step of deleting the waiting tasks that a group had at the first step, or at `as_of`. Its leased tasks end with their
     /// current attempt, and its dead letters stay. It continues like `CancelAll`. This and the operations below need storage format 8.

@@ -38,7 +38,7 @@ impl ScheduleDefinition {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ScheduleChange {
-    /// Like `Define` without a quota, and with the time on the requesting node. It is used while a node lacks protocol version 14.
+    /// Like `Define` without a quota, and with the time on the requesting node.
     Put(ScheduleDefinition, u64),
     /// Erases a schedule and its last run. The result is `Written::Count` with the number of deleted schedules.
     Delete(String),

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 
 use serde_json::Value;
-use wrs_tests::real::{Channel, Cluster, Kind, Server, attempt, until};
+use wrs_tests::real::{Channel, Cluster, Server, attempt, until};
 
 use crate::durable::{await_voters, texts};
 
@@ -88,7 +88,6 @@ impl DurableTraffic {
         for server in cluster.running() {
             assert_eq!([self.resize_history(server, 500_000), self.change_history(server, CLOSABLE)], [200, 200]);
         }
-        self.check_group_controls_are_refused(cluster);
         let ports = [1, 2].map(|step| cluster.node((replaced + step) % 3).port);
         let (history, jobs, mut confirmed) =
             (self.history.clone(), self.jobs.clone(), std::mem::take(&mut self.confirmed));
@@ -106,22 +105,6 @@ impl DurableTraffic {
             confirmed
         });
         self.client = Some((stop, client));
-    }
-
-    /// While any node runs the release, the others refuse what it could not read. That also keeps the rollback possible.
-    fn check_group_controls_are_refused(&self, cluster: &Cluster) {
-        let (released, upgraded): (Vec<_>, Vec<_>) =
-            cluster.running().partition(|server| server.runtime.kind == Kind::Released);
-        for server in upgraded.iter().filter(|_| !released.is_empty()) {
-            for (route, query) in [("messages", "&priority=1"), ("pause", "&group=g"), ("tasks/all/cancel", "&group=g")]
-            {
-                let response = server.post(&self.held.below(route, query), "");
-                let is_gated =
-                    response.json()["detail"].as_str().is_some_and(|detail| detail.contains("older version"));
-                assert!(response.status == 503 && is_gated, "{route}: {}", response.json());
-            }
-            assert_eq!(server.get(&self.held.below("groups", "")).status, 503);
-        }
     }
 
     fn resize_history(&self, server: &Server, size: u64) -> u16 {

@@ -121,7 +121,7 @@ fn exactly_one_of_an_older_node_and_a_newer_change_is_accepted() {
 }
 
 #[test]
-fn the_controls_for_groups_wait_for_an_upgrade_and_survive_a_crash() {
+fn the_controls_for_groups_survive_an_upgrade_and_a_crash() {
     replay::run_in_parallel(&replay::seeds(0..1, 0..30), group_controls::run);
 }
 

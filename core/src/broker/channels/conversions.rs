@@ -9,7 +9,6 @@ use std::time::Duration;
 use crate::base::allowance::next_iteration;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
-use crate::base::versions::COPYING_SINCE;
 use crate::broker::bus::control::{ControlRequests, Proposer};
 use crate::broker::bus::outcomes::CreateError;
 use crate::broker::bus::{Bus, Timer};
@@ -40,9 +39,6 @@ pub(in crate::broker) struct Conversions {
 pub(in crate::broker) fn seal(bus: &Bus, id: ChannelId, channel: &Channel) -> Result<Command, CreateError> {
     if !bus.members().have_data_dirs(bus.config) {
         return Err(CreateError::NeedsDataDir);
-    }
-    if !bus.all_support(COPYING_SINCE) {
-        return Err(CreateError::TooNew);
     }
     if !bus.common.durable_namespaces.is_agreed() {
         return Err(CreateError::Unavailable);

@@ -14,7 +14,6 @@ use super::webhooks::Webhooks;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ShardAddr, ShardId};
 use crate::base::time::Time;
-use crate::base::versions::FLUSHES_SINCE;
 use crate::broker::bus::{Bus, Timer};
 use crate::broker::store::HistoryStore;
 use crate::peer_message::Unicast;
@@ -158,7 +157,7 @@ impl Flush {
         if bus.is_epoch_open() && store.is_replicated(epoch) {
             let shards =
                 |node| (0..bus.membership().shards_of(node).unwrap_or(0)).map(move |shard| (node, ShardId(shard)));
-            let pending: BTreeSet<_> = bus.members().live_sessions_since(FLUSHES_SINCE).flat_map(shards).collect();
+            let pending: BTreeSet<_> = bus.members().live_sessions().flat_map(shards).collect();
             let ticket = bus.next_ticket().0;
             for shard in &pending {
                 bus.unicast(None, *shard, Unicast::Flush(ticket, is_for_webhooks));

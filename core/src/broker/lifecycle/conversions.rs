@@ -1,7 +1,6 @@
 //! Decides whether the channels of durable namespaces are converted, and adjusts this shard to each stage of a conversion.
 
 use crate::base::id::ChannelId;
-use crate::base::versions::COPYING_SINCE;
 use crate::broker::Broker;
 use crate::broker::bus::durable_namespaces::DurableNamespaces;
 use crate::context::Cx;
@@ -13,8 +12,7 @@ impl Broker {
     pub(in crate::broker) fn review_conversions(&mut self, cx: &mut Cx) {
         let bus = &mut self.shared.bus(cx);
         let has_same_namespaces = self.settings.summaries.have_same_namespaces(bus);
-        let applies = bus.all_support(COPYING_SINCE) && has_same_namespaces != Some(false);
-        let durable = self.settings.namespaces.durable_histories().filter(|_| applies);
+        let durable = self.settings.namespaces.durable_histories().filter(|_| has_same_namespaces != Some(false));
         bus.common.durable_namespaces = DurableNamespaces::new(durable, has_same_namespaces == Some(true));
         self.changes.conversions.restart(bus);
         self.changes.copies.restart(bus);

@@ -103,7 +103,7 @@ impl Router {
         let Some(owner) = self.owners.get_mut(&channel) else { return AssignmentResult::Gone };
         let assignments = assign_from_queue(&mut owner.queue, kind, from, count, assignments);
         let assigned = assignments.entries().len();
-        if assigned == count || assigned > 0 && kind != kind.whole() {
+        if assigned == count || assigned > 0 && kind != AssignmentRule::WholeRequest {
             return AssignmentResult::Assigned(assignments);
         }
         // The polls that were chosen get nothing, and wait again.
@@ -181,7 +181,7 @@ impl Router {
 
 /// What becomes of messages for which there is no recipient.
 fn unassigned(kind: AssignmentRule) -> AssignmentResult {
-    if kind.whole() == AssignmentRule::WholePull { AssignmentResult::Back } else { AssignmentResult::Nobody }
+    if kind == AssignmentRule::Pull { AssignmentResult::Back } else { AssignmentResult::Nobody }
 }
 
 /// Assigns the next `count` messages of `from`, reusing the memory of `assignments`. Polls take one each, so the recipients can run out.
@@ -196,7 +196,7 @@ fn assign_from_queue(
     let (clients, mut first) = (queue.len(), None);
     while assignments.entries().len() < count {
         let assignment = match kind {
-            AssignmentRule::Pull | AssignmentRule::WholePull => queue.choose(from),
+            AssignmentRule::Pull => queue.choose(from),
             AssignmentRule::Request | AssignmentRule::WholeRequest => queue.choose_other(from),
         };
         let Some(assignment) = assignment else { break };

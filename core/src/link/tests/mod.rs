@@ -298,8 +298,8 @@ fn both_nodes_log_why_an_older_one_is_refused_whichever_dials() {
         harness.run_until(2_000);
         assert!(harness.nodes.iter().all(|links| links.views().all(|view| view.up.is_none())));
         let log = format!("{:?}", harness.events);
-        assert!(log.contains("(protocol version 12)") && log.contains("upgrade all nodes to 0.11 first"), "{log}");
-        assert!(log.contains(&format!("the peer supports protocol versions 13 to {PROTOCOL}")), "{log}");
+        assert!(log.contains("(protocol version 13)") && log.contains("upgrade all nodes to 0.12 first"), "{log}");
+        assert!(log.contains(&format!("the peer supports protocol versions 14 to {PROTOCOL}")), "{log}");
     }
 }
 

@@ -13,7 +13,6 @@ use crate::api::problem::Problem;
 use crate::api::{self, Patch, RETRY_AFTER};
 use crate::base::error_code::ErrorCode;
 use crate::base::id::ChannelId;
-use crate::base::versions::CUSTOMIZED_SINCE;
 use crate::model::catalogue::{Command, Outcome};
 use crate::model::chosen::Chosen;
 use crate::model::feed::{Feed, FeedKey};
@@ -110,11 +109,9 @@ impl Management {
             (new, _) => new?,
         };
         given.raise_timeout(&mut new, old, own.map(|namespace| &namespace.settings));
-        if io.broker.members().all_support(CUSTOMIZED_SINCE) {
-            new.is_customized = given.customizes(&new, old, update.patch.inherits);
-            if new.can_be_converted() {
-                new.chosen = given.chosen_limits() | if update.patch.inherits { Chosen::NONE } else { old.chosen };
-            }
+        new.is_customized = given.customizes(&new, old, update.patch.inherits);
+        if new.can_be_converted() {
+            new.chosen = given.chosen_limits() | if update.patch.inherits { Chosen::NONE } else { old.chosen };
         }
         let has_same_records = (new.is_customized, new.chosen) == (old.is_customized, old.chosen);
         if has_same_records && new.differences(old, usize::MAX).is_empty() {

@@ -25,7 +25,7 @@ use wrs_storage::protocol::{Nack, Operation, Wait};
 use super::adapter::{Adapter, NodeEvent};
 use super::io::{AdapterTimer, Io};
 use super::parked::ParkedRequests;
-use super::request::{HttpRequest, LEFT_CLUSTER, check_due_time, require_group_controls, require_manager};
+use super::request::{HttpRequest, LEFT_CLUSTER, check_due_time, require_manager};
 use crate::api::options::opt;
 use crate::api::problem::Problem;
 use crate::api::queue::QueueCall;
@@ -72,8 +72,7 @@ fn add_time(broker: &Broker, mut command: Operation) -> Operation {
     command
 }
 
-/// Checks the options `at` and `pause` of a worker's command, and that all nodes support a write. A pause stops other workers too, so it
-/// needs what `POST /pause` needs.
+/// Checks the options `at` and `pause` of a worker's command. A pause stops other workers too, so it needs what `POST /pause` needs.
 fn check_command(io: &Io, grant: &Grant, has_api_token: bool, command: &Operation) -> Result<(), Problem> {
     if let Operation::Postpone { pauses: true, .. } | Operation::PostponeGroup { .. } = command {
         require_manager(grant, "The option \"pause\" stops other workers too, so it")?;
@@ -81,9 +80,6 @@ fn check_command(io: &Io, grant: &Grant, has_api_token: bool, command: &Operatio
         if !has_api_token && is_guarded(io.cx.config, io.broker.catalogue(), &Method::POST, queue, "/pause") {
             return Err(Problem::guarded_channel(true));
         }
-    }
-    if command.format() >= 8 {
-        require_group_controls(io.broker)?;
     }
     match *command {
         Operation::Nack(Nack { wait: Some(Wait::Until(at)), .. })

@@ -27,9 +27,7 @@ use crate::protocol::adapter::NodeEvent;
 use crate::protocol::first_use;
 use crate::protocol::io::Io;
 use crate::protocol::parked::ParkedRequests;
-use crate::protocol::request::{
-    HttpRequest, authenticate, check_group_escapes, is_queue, require_api_token, require_group_controls,
-};
+use crate::protocol::request::{HttpRequest, authenticate, check_group_escapes, is_queue, require_api_token};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
 use crate::users::{Access, Principal};
@@ -308,10 +306,6 @@ impl Requests {
         }
         if action == QueueAction::Lease {
             request.check_waiting_request(&io.cx)?;
-        }
-        // This precedes the creation of a queue by a pause.
-        if matches!(wanted, QueueRequest::ListGroups(_) | QueueRequest::Pause(Pause { group: Some(_), .. })) {
-            require_group_controls(io.broker)?;
         }
         let grant = match access {
             Access::Granted(grant) => grant,

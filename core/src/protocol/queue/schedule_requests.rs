@@ -30,7 +30,7 @@ use crate::protocol::adapter::NodeEvent;
 use crate::protocol::first_use;
 use crate::protocol::io::Io;
 use crate::protocol::parked::ParkedRequests;
-use crate::protocol::request::{HttpRequest, is_queue, require_group_controls};
+use crate::protocol::request::{HttpRequest, is_queue};
 use crate::telemetry::metrics::Limit;
 use crate::users::schedules::{Schedule, stored_timetable};
 
@@ -228,17 +228,7 @@ fn changeable_name(io: &Io, name: &str) -> Result<String, Problem> {
 fn read_schedule(io: &Io, request: &HttpRequest, name: &str) -> Result<Schedule, Problem> {
     let name = changeable_name(io, name)?;
     let body = text::decode(request.body).map_err(|why| malformed(BodyFault::NotText(why).to_string()))?;
-    let schedule = Schedule::of_request(name, text::trim(&body), io.broker.namespaces(), io.cx.config);
-    let schedule = schedule.map_err(|why| invalid(&why))?;
-    if !is_name_of_protocol_13(&schedule.name) {
-        require_group_controls(io.broker)?;
-    }
-    Ok(schedule)
-}
-
-/// Whether an older node could add the runs of a schedule with this name.
-fn is_name_of_protocol_13(name: &str) -> bool {
-    name.len() <= 64 && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.:".contains(&byte))
+    Schedule::of_request(name, text::trim(&body), io.broker.namespaces(), io.cx.config).map_err(|why| invalid(&why))
 }
 
 /// Refuses a misleading time zone, unless the stored schedule has it too. A program that repeats its definitions thus keeps working.

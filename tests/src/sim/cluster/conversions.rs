@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use wrs_core::host::UrlResponse;
 
-use super::servers::{start_distant_nodes, start_nodes};
+use super::servers::start_nodes;
 use crate::sim::shared::connection::API_TOKEN;
 use crate::sim::shared::differential::settings;
 use crate::sim::stage::servers::Failure;
@@ -196,7 +196,7 @@ async fn check_received(stage: &Stage, mut subscription: Subscription<'_>, store
     Ok(true)
 }
 
-async fn edit_namespace(stage: &Stage, calls: &Calls, is_previous_version: bool) -> Check<usize> {
+async fn edit_namespace(stage: &Stage, calls: &Calls) -> Check<usize> {
     let feed = json!({"pattern": "pub-sub", "durable": stage.below(2) == 0, "history": {"size": 10_000, "ttl": "1h"}, "feed": {"channels": ["room:*"]}});
     stage.call(&format!("PUT {FEED}"), &feed.to_string()).await?;
     let mut rooms = Vec::new();
@@ -217,7 +217,7 @@ async fn edit_namespace(stage: &Stage, calls: &Calls, is_previous_version: bool)
 
     let nodes = stage.servers().count();
     let last = stage.any_server();
-    for node in (0..nodes).filter(|node| *node != last || is_previous_version) {
+    for node in (0..nodes).filter(|node| *node != last) {
         reload(stage, node, true);
     }
     stage.sleep(2 * SECOND).await;
@@ -226,9 +226,6 @@ async fn edit_namespace(stage: &Stage, calls: &Calls, is_previous_version: bool)
         ensure!(response.status == 200, "node {node} must still confirm from memory, but sent {response:?}");
     }
     ensure!(count_durable(stage).await? == 0, "a room was converted too early");
-    if is_previous_version {
-        return Ok(0);
-    }
 
     // A single node that fails before the conversion loses what it has in memory.
     let failure = stage.pick(&[None, None, Some(Failure::Kill), Some(Failure::Kill), Some(Failure::Isolate)]);
@@ -310,17 +307,13 @@ async fn kill_after_receipt(stage: &Stage) -> Check<usize> {
 pub fn run(seed: u64) -> Result<usize, String> {
     let mut variables = settings::variables_without_quotas(&namespaces(false));
     variables.push("WRS_DATA_DIR=data".to_owned());
-    let is_previous_version = seed % 8 == 3;
-    let world = match is_previous_version {
-        true => start_distant_nodes(3, &variables, 0, wrs_core::unstable::settings::PROTOCOL_MIN, seed)?,
-        false => start_nodes(if seed % 4 == 2 { 1 } else { 3 }, &variables, seed)?,
-    };
+    let world = start_nodes(if seed % 4 == 2 { 1 } else { 3 }, &variables, seed)?;
     let (stage, calls) = (Stage::new(Box::new(world), Random::new(seed).branch(11)), Calls::default());
     let mut scheduler = Scheduler::new(&stage);
     scheduler.spawn(serve_webhooks(&stage, &calls));
     let result = match seed % 8 {
         6 => scheduler.finish(kill_after_receipt(&stage)),
-        _ => scheduler.finish(edit_namespace(&stage, &calls, is_previous_version)),
+        _ => scheduler.finish(edit_namespace(&stage, &calls)),
     };
     result.map_err(|reason| stage.describe_failure(seed, &reason))
 }

@@ -1,9 +1,7 @@
 //! The controls for the groups of a queue, through a rolling upgrade and the crash of a node.
 //!
-//! Invariants:
-//! - While any node has the previous version, each control gets 503 and has no effect. Afterwards every node accepts them.
-//! - A confirmed pause, priority and cancel survive the crash. A cancel that is repeated until it is confirmed leaves no task of its
-//!   group, and takes none of another.
+//! Invariant: a confirmed pause, priority and cancel survive the crash. A cancel that is repeated until it is confirmed leaves no task of
+//! its group, and takes none of another.
 
 use serde_json::{Value, json};
 
@@ -19,14 +17,6 @@ const QUEUE: &str = "/channels/jobs:a";
 const TIMEOUT: u64 = 30 * SECOND;
 /// The size of the cancelled group, which takes several steps.
 const TASKS: usize = 1_500;
-const CONTROLS: [(&str, &str); 6] = [
-    ("POST", "/messages?group=urgent&priority=1"),
-    ("POST", "/pause?group=paused"),
-    ("POST", "/resume?group=paused"),
-    ("POST", "/tasks/all/cancel?group=gone"),
-    ("GET", "/groups"),
-    ("POST", "/dead/all/discard?asOf=0.0.0"),
-];
 
 /// Runs one seed.
 ///
@@ -70,15 +60,6 @@ async fn upgrade(stage: &Stage) -> Check {
     insist(stage, 0, &format!("POST {QUEUE}/messages?group=urgent"), "ordinary").await?;
     for node in 0..NODES {
         stage.sleep(5 * SECOND).await;
-        for (method, rest) in CONTROLS {
-            let line = format!("{method} {QUEUE}{rest}");
-            let response = stage.manage(stage.any_server(), &line, "").response(TIMEOUT).await;
-            let is_gated = response.status == 503 && text(&response.body["detail"]).contains("older version");
-            ensure!(is_gated, "{line} got {response:?} with {node} upgraded nodes");
-        }
-        let schedule = r#"{"queue":"jobs:a","cron":"0 0 1 1 *"}"#;
-        let response = stage.manage(stage.any_server(), "PUT /schedules/a@b", schedule).response(TIMEOUT).await;
-        ensure!(response.status == 503, "a schedule with a new name got {response:?} with {node} upgraded nodes");
         ensure!(stage.call("POST /messages", &batch.to_string()).await?["failed"] == 0, "a task was refused");
         stage.fail(node, Failure::Kill, 0);
         restart(stage, node).await?;

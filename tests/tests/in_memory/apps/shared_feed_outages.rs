@@ -152,7 +152,7 @@ fn a_gap_names_the_feed_if_the_relay_has_published_for_too_long_or_to_too_many_c
 fn every_relay_warns_once_about_a_relay_that_is_too_old() {
     let relays = &mut start(Kind::Single, 2);
     // The last lease is from before there were versions.
-    for (version, expected) in [(" v13", 0), (" v12", 1), (" v13", 1), ("", 2)] {
+    for (version, expected) in [(" v14", 0), (" v13", 1), (" v14", 1), ("", 2)] {
         let now = START * 1_000 + relays.now().as_millis() as u64;
         relays.command(&["HSET", LEASES, "00000000000000aa", &format!("{now}{version} {now}")]);
         relays.wait(4 * SECOND);

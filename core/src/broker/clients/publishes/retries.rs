@@ -11,9 +11,8 @@ use std::time::Duration;
 use wrs_storage::protocol::Verdict;
 
 use crate::base::boxed_map::BoxedMap;
-use crate::base::id::{NodeSession, ShardAddr, ShardId};
+use crate::base::id::{ShardAddr, ShardId};
 use crate::base::time::Time;
-use crate::base::versions::KEY_RESERVATIONS_SINCE;
 use crate::broker::bus::{Bus, Timer};
 use crate::peer_message::keys::{Claim, KeyCommand, KeyMessage, Settlement};
 use crate::peer_message::{NodeCommand, Ticket};
@@ -51,15 +50,10 @@ pub(super) struct Retries {
     timer: Option<Time>,
 }
 
-/// The live nodes that can reserve a key, in the order in which rounds visit them.
-fn nodes<'b>(bus: &'b Bus) -> impl Iterator<Item = NodeSession> + 'b {
-    bus.members().live_sessions_since(KEY_RESERVATIONS_SINCE)
-}
-
 /// Whether a claim that is new on this node needs a round.
 #[inline]
 pub(super) fn needs_round(bus: &Bus, claim: &Claim) -> bool {
-    claim.resent_ms().is_some() && nodes(bus).any(|node| node == bus.node_session()) && nodes(bus).nth(1).is_some()
+    claim.resent_ms().is_some() && bus.members().node_of(bus.node_session()).is_some() && bus.members().live_count() > 1
 }
 
 fn respond(bus: &mut Bus, (shard, ticket): Publisher, verdict: Verdict) {
@@ -94,7 +88,7 @@ impl Retries {
             return;
         }
         let last = round.reservations.at.last().map(|(node, _)| *node);
-        let next = nodes(bus).find(|node| Some(*node) > last);
+        let next = bus.members().live_sessions().find(|node| Some(*node) > last);
         let Some(to) = next.and_then(|node| bus.membership().directory_on(node, round.claim.scope)) else {
             return self.finish(bus, number, Verdict::New);
         };

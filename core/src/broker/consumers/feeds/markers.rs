@@ -12,7 +12,6 @@ use std::time::Duration;
 use super::outbox::Outbox;
 use crate::base::id::NodeSession;
 use crate::base::time::Time;
-use crate::base::versions::FEED_MARKERS_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::history::event::MarkerResult;
 use crate::broker::store::HistoryStore;
@@ -108,8 +107,7 @@ impl Markers {
         if self.is_released && self.has_own() {
             return Some(Request::Remove(bus.node_session()));
         }
-        let is_needed = self.has_sources_in_memory && !self.is_released && bus.all_support(FEED_MARKERS_SINCE);
-        if is_needed && self.own != Own::Stored {
+        if self.has_sources_in_memory && !self.is_released && self.own != Own::Stored {
             return Some(Request::Store);
         }
         match self.ended.last() {

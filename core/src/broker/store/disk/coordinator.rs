@@ -264,7 +264,7 @@ impl Coordinator {
                 StorageCommand::Format7Used
             }
             None if self.format >= 8 && !bus.catalogue.storage().has_format_8 => {
-                let message = "The storage now has format 8, which wrs 0.11 cannot read.".to_owned();
+                let message = "The storage now has format 8.".to_owned();
                 bus.out.log(Event::StorageInfo { message });
                 StorageCommand::Format8Used
             }

@@ -7,10 +7,10 @@ use wrs_storage::protocol::{Blob, ChannelKey, Operation, Request, decode, encode
 
 use super::{Disk, Query, Write};
 use crate::base::id::NodeSession;
-use crate::base::versions::FEED_MARKERS_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::history::event::MarkerResult;
 use crate::model::feed::FeedKey;
+use crate::record::versions::FEED_MARKERS_SINCE;
 
 /// The version of the format, and the marker's epoch. This is a stored format.
 type Marker = (u8, u64);

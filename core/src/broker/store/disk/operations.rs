@@ -10,7 +10,6 @@ use wrs_storage::protocol::{
 
 use crate::auth::account::digest;
 use crate::base::id::ChannelId;
-use crate::base::versions::GROUP_CONTROLS_SINCE;
 use crate::broker::bus::Bus;
 use crate::broker::history::Batch;
 use crate::broker::history::request::BatchTasks;
@@ -130,7 +129,7 @@ pub(super) fn put_schedule(bus: &Bus, id: ChannelId, definition: ScheduleDefinit
         group: digest(namespace).get(),
         bytes_max: limits.storage.unwrap_or(u64::MAX),
     });
-    Operation::Schedule(Box::new(match quota.filter(|_| bus.all_support(GROUP_CONTROLS_SINCE)) {
+    Operation::Schedule(Box::new(match quota {
         Some(quota) => ScheduleChange::Define { definition, time: bus.millis(), quota },
         None => ScheduleChange::Put(definition, bus.millis()),
     }))

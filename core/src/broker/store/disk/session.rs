@@ -18,7 +18,6 @@ use crate::base::boxed_map::{Boxable, BoxedMap};
 use crate::base::id::NodeSession;
 use crate::base::serial_map::SerialMap;
 use crate::base::time::Time;
-use crate::base::versions::GROUP_CONTROLS_SINCE;
 use crate::broker::bus::{Bus, StoreTimer, Timer};
 
 /// How long a request waits for a leader. An election takes less.
@@ -141,8 +140,8 @@ impl<W, Q: Boxable> Session<W, Q> {
             if self.uses_format_7 {
                 send(bus, leader, Request::UseFormat7);
             }
-            if std::mem::take(&mut self.uses_format_8) {
-                self.use_format_8(bus);
+            if self.uses_format_8 {
+                send(bus, leader, Request::UseFormat8);
             }
         }
         self.reported_clock = 0;
@@ -163,8 +162,8 @@ impl<W, Q: Boxable> Session<W, Q> {
         }
     }
 
-    /// Asks for storage format 7 before all later writes. As in 0.11, only a feature of that format or a task that waits for its delay or
-    /// backoff asks for it.
+    /// Asks for storage format 7 before all later writes. Only a feature of that format or a task that waits for its delay or backoff
+    /// asks for it.
     pub(super) fn use_format_7(&mut self, bus: &mut Bus) {
         if !self.uses_format_7 {
             self.uses_format_7 = true;
@@ -172,10 +171,9 @@ impl<W, Q: Boxable> Session<W, Q> {
         }
     }
 
-    /// Asks for storage format 8 before all later requests, if every node supports it. That ends the chance of a rollback to 0.11, so only
-    /// a new queue asks for it, or a request whose result depends on it.
+    /// Asks for storage format 8 before all later requests. Only a new queue asks for it, or a request whose result depends on it.
     pub(super) fn use_format_8(&mut self, bus: &mut Bus) {
-        if !self.uses_format_8 && bus.all_support(GROUP_CONTROLS_SINCE) {
+        if !self.uses_format_8 {
             self.uses_format_8 = true;
             send(bus, self.leader, Request::UseFormat8);
         }
