@@ -10,12 +10,11 @@ import { endOfIteration, now } from './clock.js';
 import { Delivery, relayError, retryPending, sendAttempt } from './delivery.js';
 import { JsonText, RelayError } from './http.js';
 import { KEY_LENGTH_MAX, UNSETTLED_MAX } from './keys.js';
-import { ignoredOption } from './responses.js';
 
 /** @import { Http } from './http.js' */
 /** @import { Publisher } from './keys.js' */
 /** @import { Receipt } from './types.js' */
-/** @typedef {{ fields: string, size: number, hasKey: boolean, hasPriority: boolean, group?: string | number }} Message `fields` is JSON without its braces. */
+/** @typedef {{ fields: string, size: number, hasKey: boolean, group?: string | number }} Message `fields` is JSON without its braces. */
 /** @typedef {{ deliveries: ChannelDelivery[], room: number, window: number, isFailing: boolean, done: Promise<void> }} Batch */
 /** @typedef {{ batches: ChannelDelivery[][], room: number, done: Promise<void> }} SharedRequest */
 
@@ -57,7 +56,6 @@ export function encodeMessage(message) {
     fields,
     size: Buffer.byteLength(fields),
     hasKey: message.key !== undefined,
-    hasPriority: message.priority !== undefined,
     group: message.group,
   };
 }
@@ -429,16 +427,13 @@ export function recordResults(deliveries, { data, message }) {
 }
 
 /** @param {ChannelDelivery} delivery @param {any} result @param {string} [explanation] */
-function readResult({ channel, message }, result, explanation) {
+function readResult({ channel }, result, explanation) {
   const { status, code, retryAfter, cursor = null, clients = 0, group = null } = result;
   if (status >= 300) {
     const text = explanation ?? `The message for ${channel} was refused with ${status} ${code ?? ''}`.trim();
     return Object.assign(new RelayError(text, status, code, retryAfter), { group });
   }
   if (result.repeated) return { cursor, clients, isRepeat: true };
-  if (message.hasPriority && !result.priority) {
-    return ignoredOption(`${channel} has stored task ${cursor} as usual`, 'priority');
-  }
   return { cursor, clients };
 }
 

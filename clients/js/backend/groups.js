@@ -1,7 +1,6 @@
 // Lists, pauses and cancels the groups of a queue.
 import { relayError } from './delivery.js';
-import { channelPath, warn } from './http.js';
-import { ignoredOption, mayNeedUpgrade } from './responses.js';
+import { channelPath } from './http.js';
 
 /** @import { Http } from './http.js' */
 /** @import { GroupInfo, Groups } from './types.js' */
@@ -49,41 +48,19 @@ export async function loadGroups(http, queue, { limit, group, paused }) {
  * @param {Http} http @param {string} queue @param {'pause' | 'resume'} action @param {string | undefined} group @param {unknown} [body]
  */
 export async function control(http, queue, action, group, body) {
-  const { data } = await http.request('POST', withQuery(channelPath(queue, action), { group }), body);
-  if (group !== undefined && data?.group !== group) {
-    throw ignoredOption(`The server has applied ${action} to all of ${queue}`, 'group');
-  }
+  await http.request('POST', withQuery(channelPath(queue, action), { group }), body);
 }
 
 /** @param {Http} http @param {string} queue @param {string} group @returns {Promise<number>} */
 export async function cancelGroup(http, queue, group) {
-  const path = channelPath(queue, 'tasks', 'all', 'cancel');
-  const inOneRequest = () =>
-    http.send('POST', withQuery(path, { group }), undefined, { needs: 'data', isBulk: true }).catch((error) => {
-      if (!mayNeedUpgrade(relayError(error))) throw error;
-    });
+  const path = withQuery(channelPath(queue, 'tasks', 'all', 'cancel'), { group });
+  const send = () => http.send('POST', path, undefined, { needs: 'data', isBulk: true });
   try {
     // A second attempt would not count the tasks that the first has deleted.
-    const response = await http.retry(inOneRequest, { repeatable: false });
-    if (response) return response.data.count;
-    const count = await cancelByState(http, path, group);
-    warn(
-      `${queue} may still run tasks of the cancelled group ${group}: those that were running, or have changed their state meanwhile. Upgrade all nodes to wrs 0.12.`,
-    );
-    return count;
+    return (await http.retry(send, { repeatable: false })).data.count;
   } catch (error) {
     // A namespace's queue exists only after its first task.
     if (relayError(error).code === 'no-channel') return 0;
     throw error;
   }
-}
-
-/** The most that a cluster with a node of 0.11 can do. @param {Http} http @param {string} path @param {string} group */
-async function cancelByState(http, path, group) {
-  let count = 0;
-  // Cancelling any other task activates a blocked one, which a worker could then lease.
-  for (const state of ['blocked', 'delayed', 'ready']) {
-    count += (await http.request('POST', withQuery(path, { state, group }), undefined, { needs: 'data' })).data.count;
-  }
-  return count;
 }

@@ -86,18 +86,6 @@ export function hasExpectedBody(body, needs) {
   return (needs === 'data' ? body?.data : body) !== undefined;
 }
 
-/** The error for a success that does not confirm an option. @param {string} effect @param {string} option */
-export function ignoredOption(effect, option) {
-  const text = `${effect}, because it has ignored "${option}". That needs wrs 0.12.`;
-  return Object.assign(new RelayError(text, 501), { isUncertain: true });
-}
-
-/** Whether a request that is new in 0.12 may have been refused for that reason, by a node of 0.11 or by a newer one beside it. @param {RelayError} error */
-export function mayNeedUpgrade(error) {
-  if (error instanceof ForeignResponse) return false;
-  return error.status === 400 || (error.status === 503 && error.message.includes('older version'));
-}
-
 /** The error for a success without the body that wrs would send. @param {number} status @param {string} method @param {string} url */
 export function unexpectedBody(status, method, url) {
   const text = `${describeForeign(status, method, url)}, or the route does not return JSON.`;

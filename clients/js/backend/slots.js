@@ -8,7 +8,7 @@ import { relayError } from './delivery.js';
 import { errorText } from './failure.js';
 import { Backoff, JsonText, RelayError, channelPath, duration, temporary, warn, warnOfRetry } from './http.js';
 import { isSuspect, postponement, quarantine } from './quarantine.js';
-import { mayNeedUpgrade } from './responses.js';
+import { ForeignResponse } from './responses.js';
 
 /** @import { Finished } from './acks.js' */
 /** @import { Http } from './http.js' */
@@ -18,7 +18,7 @@ import { mayNeedUpgrade } from './responses.js';
 /** @typedef {{ action: 'ack' | 'nack' | 'release', options: OutcomeOptions, result?: string }} Outcome `result` is JSON. */
 
 // A request for tasks is never abandoned, because a lost response costs an attempt. A stopping worker asks the server to end the wait
-// instead. A server of 0.11 ignores that, so this is how long an idle worker then takes to stop.
+// instead. If that fails, this is how long an idle worker takes to stop.
 const WAIT = '2s';
 // The request to end the wait can overtake the poll. So it is sent after this time, and repeated at intervals that double.
 const END_WAIT_SECONDS = 0.01;
@@ -271,17 +271,17 @@ export class Slots {
 
   /** Sends a release that pauses its group, or else a plain one. @param {string} path @param {OutcomeOptions} options */
   async #pauseGroup(path, options) {
-    let cause = 'The server has ignored the option.';
     try {
-      if ((await this.#post(path, options)).data?.pause === 'group') return;
+      await this.#post(path, options);
     } catch (caught) {
       const error = relayError(caught);
-      if (!mayNeedUpgrade(error) && error.code !== 'too-many-paused-groups') throw error;
+      // A task without a group gets 400.
+      const isRefused = error.status === 400 || error.code === 'too-many-paused-groups';
+      if (!isRefused || error instanceof ForeignResponse) throw error;
       // Retries would let the lease expire, which costs an attempt. Pausing the queue instead would stop the other groups.
       await this.#post(path, { ...options, pause: undefined });
-      cause = error.message;
+      warn(`A task of ${this.#queue} was released without pausing its group: ${error.message}`);
     }
-    warn(`A task of ${this.#queue} was released without pausing its group: ${cause}`);
   }
 
   /** Sends one outcome on its own route, with retries. @param {Pick<Leased, 'lease' | 'cursor'>} task @param {Outcome} outcome */

@@ -312,7 +312,6 @@ export class Relay {
   /**
    * Deletes the waiting tasks of a group, and returns their number. A running task may finish, but never starts again. Dead letters stay.
    * It waits up to 10 minutes, and is not retried after an unknown outcome, because the number would then be too low.
-   * Until all nodes run wrs 0.12, a running task is still retried, and the call logs a warning.
    */
   cancelGroup(queue: string, group: Id): Promise<number>;
   /** Returns the `limit` groups with the most tasks, by default 20 and at most 100. With `group`, the list has exactly that one. */

@@ -1,4 +1,4 @@
-// Priorities, receipts of repeats, and the calls for one group, also during an upgrade from 0.11. WRS_BIN is the server.
+// Priorities, receipts of repeats, and the calls for one group. WRS_BIN is the server.
 
 import assert from 'node:assert/strict';
 import { after, before, describe, mock, test } from 'node:test';
@@ -18,10 +18,6 @@ function takeLog() {
 const success = (data) => Response.json({ message: 'Success: done.', data });
 const problem = (status, code, message) =>
   Response.json({ message, code }, { status, headers: { 'Content-Type': 'application/problem+json' } });
-const UPGRADES = [
-  [400, 'malformed', 'The parameter "state" is missing.'],
-  [503, 'unavailable', 'A node runs an older version that does not support this.'],
-];
 
 /** A client whose requests get these responses, in order. */
 function scripted(responses) {
@@ -43,21 +39,6 @@ function releaseWithPause(relay, queue) {
   return relay.work(queue, handler, { lease: 3600, stop: stop.signal });
 }
 
-test('an ignored priority or group is an error', async () => {
-  const stored = () => success([{ status: 200, cursor: 'a-1', clients: 0 }]);
-  const { relay } = scripted([stored(), stored(), stored(), stored(), success(), success()]);
-  assert.equal((await relay.publish('jobs:a', 'x', { priority: 0 })).cursor, 'a-1');
-  for (const [call, message] of [
-    [() => relay.publish('jobs:a', 'x', { priority: 1 }), /task a-1 .* ignored "priority"/],
-    [() => relay.publish(['jobs:a'], 'x', { priority: 1 }), /ignored "priority"/],
-    [() => relay.publishMany([{ channel: 'jobs:a', data: 'x', priority: 1 }]), /ignored "priority"/],
-    [() => relay.pause('jobs:a', null, { group: 'a' }), /ignored "group"/],
-    [() => relay.resume('jobs:a', { group: 'a' }), /ignored "group"/],
-  ]) {
-    await assert.rejects(call, { status: 501, isUncertain: true, message });
-  }
-});
-
 test('a mistake in a group never selects the whole queue', async () => {
   const { relay, requests } = scripted([]);
   await assert.rejects(relay.pause('jobs:a', { group: 'a' }), TypeError);
@@ -68,20 +49,13 @@ test('a mistake in a group never selects the whole queue', async () => {
   assert.deepEqual(requests, []);
 });
 
-test('during an upgrade, a group is cancelled by state', async () => {
-  for (const refusal of UPGRADES) {
-    // An ordinary outage is no reason to do less.
-    const outage = problem(503, 'unavailable', 'The node is stopping.');
-    const { relay, requests } = scripted([
-      outage,
-      problem(...refusal),
-      ...[1, 2, 4].map((count) => success({ count })),
-    ]);
-    assert.equal(await relay.cancelGroup('jobs:a', 'a'), 7);
-    const states = requests.map(({ url }) => url.searchParams.get('state'));
-    assert.deepEqual(states, [null, null, 'blocked', 'delayed', 'ready']);
-    assert.match(takeLog(), /Upgrade all nodes/);
-  }
+test('a cancel is retried after an outage, but not after a refusal', async () => {
+  const outage = problem(503, 'unavailable', 'The node is stopping.');
+  const { relay, requests } = scripted([outage, success({ count: 7 }), problem(400, 'malformed', 'No.')]);
+  assert.equal(await relay.cancelGroup('jobs:a', 'a'), 7);
+  await assert.rejects(relay.cancelGroup('jobs:a', 'a'), { status: 400 });
+  const queries = requests.map(({ url }) => url.search);
+  assert.deepEqual(queries, Array(3).fill('?group=a'));
 });
 
 test('a cancel with an unknown outcome fails, because a retry would count too few tasks', async () => {
@@ -90,7 +64,10 @@ test('a cancel with an unknown outcome fails, because a retry would count too fe
 });
 
 test('a task is released if its group cannot be paused', async () => {
-  for (const refusal of [...UPGRADES, [429, 'too-many-paused-groups', 'No.']]) {
+  for (const refusal of [
+    [400, 'malformed', 'The task has no group.'],
+    [429, 'too-many-paused-groups', 'No.'],
+  ]) {
     const leased = success([{ lease: 'l', cursor: 'a-1', attempt: 1 }]);
     const { relay, requests } = scripted([leased, problem(...refusal), success()]);
     await releaseWithPause(relay, 'jobs:a');

@@ -50,7 +50,7 @@ describe('with a server', { concurrency: true, timeout: 2 * PATIENCE_MS }, () =>
   }
 
   for (const [name, respond] of [
-    ['ignored, as by 0.11', () => Response.json({ message: 'Success.', data: [], acks: [] })],
+    ['without effect', () => Response.json({ message: 'Success.', data: [], acks: [] })],
     ['refused by a proxy', () => new Response('<html>', { status: 403 })],
     ['unanswered', () => new Promise(() => {})],
   ]) {

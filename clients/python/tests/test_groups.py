@@ -1,4 +1,4 @@
-"""Priorities, receipts of repeats, and the calls for one group, also during an upgrade from 0.11."""
+"""Priorities, receipts of repeats, and the calls for one group."""
 
 import json
 import time
@@ -36,10 +36,6 @@ def problem(status: int, code: str, message: str) -> httpx.Response:
     return httpx.Response(status, json={"message": message, "code": code}, headers=headers)
 
 
-OLD_NODE = problem(400, "malformed", 'The parameter "state" is missing.')
-MIXED_CLUSTER = problem(503, "unavailable", "A node runs an older version that does not support this.")
-
-
 def test_a_higher_priority_runs_first(wrs: Server) -> None:
     queue, seen = unordered(wrs), []
     low = wrs.relay.publish(queue, "low", group="a", priority=-1)
@@ -55,21 +51,6 @@ def test_a_repeat_says_so_whatever_its_options(wrs: Server) -> None:
     changes = [{}, {}, {"priority": 5, "at": after(60)}]
     receipts = [wrs.relay.publish(queue, "once", key="k", **options) for options in changes]
     assert ([receipt.is_repeat for receipt in receipts], len(set(receipts))) == ([False, True, True], 1)
-
-
-def test_an_ignored_priority_is_an_error() -> None:
-    with respx.mock, Relay(URL) as relay:
-        route = respx.post().mock(success([{"status": 200, "cursor": "a-1", "clients": 0}]))
-        assert relay.publish("jobs:a", "x", priority=0).cursor == "a-1"
-        for publish in (
-            lambda: relay.publish("jobs:a", "x", priority=1),
-            lambda: relay.publish(["jobs:a"], "x", priority=1),
-            lambda: relay.publish_many([{"channel": "jobs:a", "data": "x", "priority": 1}]),
-        ):
-            with pytest.raises(RelayError, match='task a-1 .* ignored "priority"') as raised:
-                publish()
-            assert (raised.value.status, raised.value.is_uncertain) == (501, True)
-        assert route.call_count == 4
 
 
 @both_clients
@@ -97,14 +78,6 @@ def test_an_unused_queue_has_empty_groups(wrs: Server) -> None:
         assert wrs.relay.groups(queue, group="a") == [GroupInfo(group="a")]
 
 
-def test_an_ignored_group_is_an_error() -> None:
-    with respx.mock, Relay(URL) as relay:
-        respx.post().mock(success(None))
-        for method in (relay.pause, relay.resume):
-            with pytest.raises(RelayError, match='all of jobs:a, because it has ignored "group"'):
-                method("jobs:a", group="a")
-
-
 def test_the_error_names_the_full_group(wrs: Server) -> None:
     queue = unordered(wrs, groupSize=1)
     wrs.relay.publish(queue, "first", group="a")
@@ -129,17 +102,14 @@ def test_a_running_task_of_a_cancelled_group_is_not_retried(wrs: Server, caplog:
     assert (wrs.relay.task(queue, running["cursor"]), caplog.messages) == (None, [])
 
 
-@pytest.mark.parametrize("refusal", [OLD_NODE, MIXED_CLUSTER])
-def test_during_an_upgrade_a_group_is_cancelled_by_state(
-    refusal: httpx.Response, caplog: pytest.LogCaptureFixture
-) -> None:
-    # An ordinary outage is no reason to do less.
-    outage = problem(503, "unavailable", "The node is stopping.")
+def test_a_cancel_is_retried_after_an_outage_but_not_after_a_refusal() -> None:
+    responses = [problem(503, "unavailable", "The node is stopping."), success({"count": 7})]
     with respx.mock, Relay(URL) as relay:
-        route = respx.post().mock(side_effect=[outage, refusal, *(success({"count": count}) for count in (1, 2, 4))])
+        route = respx.post().mock(side_effect=[*responses, problem(400, "malformed", "No.")])
         assert relay.cancel_group("jobs:a", "a") == 7
-        states = [each.request.url.params.get("state") for each in route.calls]
-    assert (states, "Upgrade all nodes" in caplog.text) == ([None, None, "blocked", "delayed", "ready"], True)
+        with pytest.raises(RelayError, match="No."):
+            relay.cancel_group("jobs:a", "a")
+        assert [each.request.url.query for each in route.calls] == [b"group=a"] * 3
 
 
 def test_a_cancel_waits_for_its_steps_and_never_returns_the_count_of_a_retry() -> None:
@@ -159,10 +129,17 @@ def test_a_handler_pauses_its_group(wrs: Server, kind: Kind, caplog: pytest.LogC
     assert (group.is_paused, channel(wrs, queue)["paused"], caplog.messages) == (True, False, [])
 
 
-@pytest.mark.parametrize("refusal", [OLD_NODE, MIXED_CLUSTER, problem(429, "too-many-paused-groups", "No.")])
-def test_a_task_is_released_if_its_group_cannot_be_paused(
-    refusal: httpx.Response, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_task_without_a_group_is_only_released(wrs: Server, caplog: pytest.LogCaptureFixture) -> None:
+    queue = unordered(wrs)
+    cursor = wrs.relay.publish(queue, "data").cursor
+    work(Relay, wrs, queue, **raising(Release(600, pause="group")))
+    task = wrs.relay.task(queue, cursor)
+    assert (task.state, task.attempts, channel(wrs, queue)["paused"]) == ("delayed", 0, False)
+    assert "without pausing its group" in caplog.text
+
+
+def test_a_task_is_released_if_too_many_groups_are_paused(caplog: pytest.LogCaptureFixture) -> None:
+    refusal = problem(429, "too-many-paused-groups", "No.")
     with respx.mock, Relay(URL) as relay:
         route = respx.post().mock(side_effect=[refusal, success(None)])
         outcome = Outcome("release", delay="1m", pause="group")

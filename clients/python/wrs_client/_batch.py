@@ -8,7 +8,6 @@ from typing import Any
 from ._delivery import Delivery
 from ._errors import RelayError
 from ._http import Encoded, Http, to_json
-from ._responses import ignored_option
 
 # The server's limit for one request.
 MESSAGES_MAX = 1000
@@ -34,7 +33,6 @@ class Entry(Delivery):
     def __init__(self, channel: str, message: dict[str, Any]) -> None:
         super().__init__()
         self.channel = channel
-        self.has_priority = "priority" in message
         self.json = to_json(message | {"channels": [channel]}).encode()
 
     @property
@@ -45,19 +43,14 @@ class Entry(Delivery):
         self.json = b'%b,"key":"%b"}' % (self.json[:-1], key.encode())
 
 
-def read_results(response: Any, sent: Sequence[tuple[str, bool]]) -> list[Receipt | RelayError]:
-    """`sent` has each message's channel, and whether it has a priority."""
+def read_results(response: Any, channels: Sequence[str]) -> list[Receipt | RelayError]:
     results: list[Receipt | RelayError] = []
     # The response explains only its first failure.
     explanation = response.get("message")
-    for (channel, has_priority), result in zip(sent, response["data"], strict=True):
+    for channel, result in zip(channels, response["data"], strict=True):
         status, code = result["status"], result.get("code")
         if status < 300:
-            receipt = Receipt(result.get("cursor"), result.get("clients", 0), bool(result.get("repeated")))
-            if has_priority and not (result.get("priority") or receipt.is_repeat):
-                results.append(ignored_option(f"{channel} has stored task {receipt.cursor} as usual", "priority"))
-            else:
-                results.append(receipt)
+            results.append(Receipt(result.get("cursor"), result.get("clients", 0), bool(result.get("repeated"))))
             continue
         text = explanation or f"The message for {channel} was refused with {status} {code or ''}".strip()
         results.append(RelayError(text, status, code, result.get("retryAfter", 0), group=result.get("group")))
@@ -100,7 +93,7 @@ async def send_batch(http: Http, entries: Sequence[Entry]) -> bool:
         # A mock with a fixed response has one result, however many calls happen to overlap.
         record_for_each(entries, RelayError("The response lacks a result for the message.", code="no-response"))
         return False
-    results = read_results(response, [(entry.channel, entry.has_priority) for entry in entries])
+    results = read_results(response, [entry.channel for entry in entries])
     for entry, result in zip(entries, results, strict=True):
         entry.record(result)
     return True

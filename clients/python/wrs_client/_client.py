@@ -227,7 +227,7 @@ class Client:
         """Deletes the waiting tasks of a group, and returns their number. A running task may finish, but never starts again.
 
         It waits up to 10 minutes, and is not retried after an unknown outcome, because the number would then be too low.
-        Dead letters stay. Until all nodes run wrs 0.12, a running task is still retried, and the call logs a warning.
+        Dead letters stay.
         """
         return await cancel_group(self._http, queue, to_id("group", group))
 

@@ -5,8 +5,7 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from ._errors import RelayError
-from ._http import Http, channel_path, log, present
-from ._responses import confirmation, ignored_option, may_need_upgrade
+from ._http import Http, channel_path, present
 
 # The server responds to a cancel only after its last step.
 CANCEL_SECONDS = 600
@@ -63,51 +62,22 @@ def _parse_group(fields: dict[str, Any]) -> GroupInfo:
 
 async def control(http: Http, queue: str, action: str, group: str | None, body: Any = None) -> None:
     """Pauses or resumes a group, or without one the whole queue."""
-    response = await http.request("POST", _with_query(channel_path(queue, action), group=group), body)
-    if group is not None and confirmation(response, "group") != group:
-        raise ignored_option(f"The server has applied {action} to all of {queue}", "group")
+    await http.request("POST", _with_query(channel_path(queue, action), group=group), body)
 
 
 async def cancel_group(http: Http, queue: str, group: str) -> int:
-    path = channel_path(queue, "tasks", "all", "cancel")
-
-    async def in_one_request() -> int | None:
-        try:
-            response = await http.send("POST", _with_query(path, group=group), needs="data", timeout=CANCEL_SECONDS)
-            return int(response["data"]["count"])
-        except RelayError as error:
-            if not may_need_upgrade(error):
-                raise
-            return None
-
+    path = _with_query(channel_path(queue, "tasks", "all", "cancel"), group=group)
     try:
         # A second attempt would not count the tasks that the first has deleted.
-        count = await http.retry(in_one_request, repeatable=False)
-        if count is None:
-            count = await _cancel_by_state(http, path, group)
-            log.warning(
-                "%s may still run tasks of the cancelled group %s: those that were running, or have changed their state"
-                " meanwhile. Upgrade all nodes to wrs 0.12.",
-                queue,
-                group,
-            )
+        response = await http.retry(
+            lambda: http.send("POST", path, needs="data", timeout=CANCEL_SECONDS), repeatable=False
+        )
     except RelayError as error:
         # A namespace's queue exists only after its first task.
         if error.code != "no-channel":
             raise
         return 0
-    return count
-
-
-async def _cancel_by_state(http: Http, path: str, group: str) -> int:
-    """The most that a cluster with a node of 0.11 can do."""
-    count = 0
-    # Cancelling any other task activates a blocked one, which a worker could then lease.
-    for state in ("blocked", "delayed", "ready"):
-        count += (await http.request("POST", _with_query(path, state=state, group=group), needs="data"))["data"][
-            "count"
-        ]
-    return count
+    return int(response["data"]["count"])
 
 
 def _with_query(path: str, **parameters: object) -> str:

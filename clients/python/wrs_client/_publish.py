@@ -144,4 +144,4 @@ async def _send(http: Http, channels: dict[str, Delivery], message: dict[str, An
     response = await send_attempt(
         http, "/messages", {"messages": [message | {"channels": list(channels)}]}, list(channels.values())
     )
-    return read_results(response, [(channel, "priority" in message) for channel in channels])
+    return read_results(response, list(channels))

@@ -69,23 +69,6 @@ def unexpected_body(status: int, method: str, url: str) -> ForeignResponse:
     return ForeignResponse(text, status, is_uncertain=True)
 
 
-def confirmation(response: dict[str, Any], option: str) -> Any:
-    """The value that the server has applied for an option."""
-    return (response.get("data") or {}).get(option)
-
-
-def ignored_option(effect: str, option: str) -> RelayError:
-    """The error for a success that does not confirm an option."""
-    return RelayError(f'{effect}, because it has ignored "{option}". That needs wrs 0.12.', 501, is_uncertain=True)
-
-
-def may_need_upgrade(error: RelayError) -> bool:
-    """Whether a request that is new in 0.12 may have been refused for that reason, by a node of 0.11 or by a newer one beside it."""
-    if isinstance(error, ForeignResponse):
-        return False
-    return error.status == 400 or (error.status == 503 and "older version" in str(error))
-
-
 def _text(value: Any) -> str | None:
     return value if isinstance(value, str) else None
 

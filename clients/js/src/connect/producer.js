@@ -66,9 +66,6 @@ export class Producer {
       };
       const quota = replace ? undefined : `${group} ${token}`;
       const result = await this.#enqueue(channel, { content, size, deadline, key, quota });
-      if (priority && !result.priority && !result.repeated) {
-        throw errorOf({ message: 'Published, but "priority" was ignored.', status: 501 }, true);
-      }
       return {
         cursor: result.cursor,
         clients: result.clients,

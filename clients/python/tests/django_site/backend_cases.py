@@ -71,7 +71,6 @@ def test_a_task_from_its_enqueue_to_its_result(server, signalled):
 def test_a_priority_is_stored_beside_the_signed_message(server):
     results = [describe.using(priority=priority).enqueue() for priority in (-100, 0, 5.0)]
     assert [describe.get_result(result.id).task.priority for result in results] == [-100, 0, 5]
-    # A worker of 0.11 raises on a signed field that it does not know.
     assert "priority" not in server.relay.task("jobs:default", cursor(results[2])).data
     seen = []
 

@@ -8,12 +8,12 @@ from .._endpoint import Endpoint
 from .._errors import RelayError
 from .._http import Encoded, Http, channel_path, duration, log, present, to_json
 from .._io_blocking import run
-from .._responses import confirmation, may_need_upgrade
+from .._responses import ForeignResponse
 from .failure import error_text
 from .outcome import ACK_WITHOUT_RESULT, Outcome
 
 # A request for tasks is not abandoned, because a lost response costs an attempt. A stopping worker calls `end_wait` instead.
-# A server of 0.11 ignores that, so this is how long an idle worker then takes to stop.
+# If that fails, this is how long an idle worker takes to stop.
 WAIT = "2s"
 # By then, the wait has ended by itself.
 END_WAIT_TIMEOUT = 2
@@ -120,27 +120,23 @@ class Requests:
                 log.warning("Cannot %s task %s: %s", outcome.kind, cursor, error)
 
     async def _report(self, lease: str, outcome: Outcome) -> None:
-        if outcome.pause != "group":
-            await self._send_outcome(lease, outcome)
-            return
         try:
-            if confirmation(await self._send_outcome(lease, outcome), "pause") == "group":
-                return
-            cause = "The server has ignored the option."
+            await self._send_outcome(lease, outcome)
         except RelayError as error:
-            if not (may_need_upgrade(error) or error.code == "too-many-paused-groups"):
+            # A task without a group gets 400.
+            is_refused = error.status == 400 or error.code == "too-many-paused-groups"
+            if outcome.pause != "group" or not is_refused or isinstance(error, ForeignResponse):
                 raise
             # Retries would let the lease expire, which costs an attempt. Pausing the queue instead would stop the other groups.
             await self._send_outcome(lease, outcome._replace(pause=False))
-            cause = str(error)
-        log.warning("A task of %s was released without pausing its group: %s", self._queue, cause)
+            log.warning("A task of %s was released without pausing its group: %s", self._queue, error)
 
-    async def _send_outcome(self, lease: str, outcome: Outcome) -> Any:
+    async def _send_outcome(self, lease: str, outcome: Outcome) -> None:
         flags = {"dead": outcome.dead, "pause": outcome.pause, "resultOmitted": outcome.is_result_omitted}
         fields = present({"error": outcome.error, "stack": outcome.stack, "delay": outcome.delay, "at": outcome.at})
         fields |= {name: value for name, value in flags.items() if value}
         body = _with_encoded_field(fields, "result", outcome.result) if outcome.result else fields
-        return await self._send("POST", self._path(lease, outcome.kind), body)
+        await self._send("POST", self._path(lease, outcome.kind), body)
 
     def _path(self, lease: str, action: str) -> str:
         return channel_path(self._queue, "leases", lease, action)

@@ -21,7 +21,6 @@ from .._http import to_json
 CHANNEL_PREFIX = "jobs:"
 # A channel's name has at most 200 bytes. A colon would make the id of a result ambiguous.
 QUEUE_NAME = re.compile(r"[A-Za-z0-9_.@|=+~-]{1,195}")
-# The longest name of a message that a server of 0.11 accepts.
 NAME_LENGTH_MAX = 64
 # It keeps a value that the application signs for another purpose from being a valid task.
 SALT = "wrs_client.django"
@@ -53,7 +52,7 @@ class Invocation:
 
     @property
     def name(self) -> str:
-        """As much of the path's end as is a valid name for a message. It is not signed, so it serves only as a label."""
+        """The end of the path, as a valid name for a message. It is not signed, so it serves only as a label."""
         return re.sub(r"^wrs\.|[^A-Za-z0-9_.]", "_", self.path[-NAME_LENGTH_MAX:])
 
     def sign(self) -> str:

@@ -1,7 +1,7 @@
 """Keeps a task from running unless the transactions around its `enqueue` have committed.
 
 `enqueue` inserts a marker row in each of them, and a worker runs the task only if it finds them all. The task's signed nonce names the
-databases: it is a random key, followed by a tag for each. Workers of 0.11 would refuse a field for that purpose.
+databases: it is a random key, followed by a tag for each.
 
 SQLite has one write lock, so there the marker is *deferred* until just before the commit.
 """
