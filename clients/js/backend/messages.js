@@ -49,7 +49,7 @@ export function readItems(messages) {
     try {
       if (channel === undefined || data === undefined) throw new TypeError('A message needs channel and data.');
       const destination = isList(channel) ? toList('channels', channel) : checkName(channel);
-      const [read, content] = [readOptions('publish', options, true), payload(data)];
+      const [read, content] = [readOptions('publish', options), payload(data)];
       // A `Blob` can fail before the call awaits it, which would end the process.
       if ('then' in content) content.catch(() => {});
       return { channel: destination, options: read, content };

@@ -1,5 +1,4 @@
 // The options of each call, with the kind of their values.
-import { warn } from './http.js';
 import { toRetryDelay } from './retry-delay.js';
 import {
   isPlainObject,
@@ -72,8 +71,6 @@ const OPTIONS = {
   // A token without a list gets all that the rules allow, so `null` must not drop one.
   signToken: { ttl: toFiniteSeconds, receive: toList, send: toList, info: json, claims: optional(toFields) },
 };
-// The server judges the other options of these calls.
-const OPEN_ENDED = ['createFeed', 'schedule'];
 
 /** @typedef {keyof typeof OPTIONS} Call */
 /** @template {Call} C @typedef {{ [Name in keyof (typeof OPTIONS)[C]]?: (typeof OPTIONS)[C][Name] extends (...parameters: any[]) => infer T ? T : never }} Options */
@@ -82,6 +79,7 @@ const OPEN_ENDED = ['createFeed', 'schedule'];
 const ADVICE = new Map(
   Object.entries({
     jobId: 'To add a task only once, pass "key" to publish.',
+    startAfter: 'Pass "at" or "delay" to publish.',
     attempts: 'Set "queue.attempts" in the settings of the queue.',
     backoff: 'Set "queue.backoff" in the settings of the queue.',
     limiter: 'Set "queue.rate" in the settings of the queue.',
@@ -96,33 +94,20 @@ const ADVICE = new Map(
   }),
 );
 
-// A program that passes its data as options can have any number of names.
-const REMEMBERED_WARNINGS_MAX = 1000;
-/** @type {Set<string>} */
-const warned = new Set();
-
-/** @param {string} text */
-function warnOnce(text) {
-  if (warned.has(text)) return;
-  if (warned.size >= REMEMBERED_WARNINGS_MAX) warned.clear();
-  warned.add(text);
-  warn(text);
-}
-
 /** @param {string} name @param {string[]} known */
 function adviceOn(name, known) {
   const owners = Object.entries(OPTIONS)
     .filter(([, kinds]) => Object.hasOwn(kinds, name))
     .map(([method]) => method);
   if (owners.length && !ADVICE.has(name)) return `It is an option of ${owners.join(', ')}.`;
-  return ADVICE.get(name) ?? (known.length ? `Its options are ${known.join(', ')}.` : 'It has no options.');
+  return ADVICE.get(name) ?? `Its options are ${known.join(', ')}.`;
 }
 
 /**
- * Returns the converted options, or throws. An unknown one is only logged, because programs that pass one work, unless `isStrict`.
+ * Returns the converted options, or throws. An unknown name throws even if its value is `undefined`, so that the first call shows a mistake.
  * @template {Call} C @param {C} call @param {unknown} options @returns {Options<C>}
  */
-export function readOptions(call, options, isStrict = false) {
+export function readOptions(call, options) {
   /** @type {Record<string, (name: string, value: unknown) => unknown>} */
   const kinds = OPTIONS[call];
   if (!isPlainObject(options)) {
@@ -133,13 +118,11 @@ export function readOptions(call, options, isStrict = false) {
   for (const [name, value] of Object.entries(options)) {
     if (Object.hasOwn(kinds, name)) {
       read[name] = value === undefined ? value : kinds[name](name, value);
-    } else if (OPEN_ENDED.includes(call)) {
+    } else if (call === 'createFeed') {
+      // The others are settings of the channel, which the server judges.
       read[name] = value;
-    } else if (value !== undefined) {
-      if (isStrict) {
-        throw new TypeError(`${call} has no option "${name}". Its options are ${Object.keys(kinds).join(', ')}.`);
-      }
-      warnOnce(`${call} ignores the unknown option "${name}". ${adviceOn(name, Object.keys(kinds))}`);
+    } else {
+      throw new TypeError(`${call} has no option "${name}". ${adviceOn(name, Object.keys(kinds))}`);
     }
   }
   if (read.at !== undefined && read.delay !== undefined) throw new TypeError('Pass either at or delay, not both.');

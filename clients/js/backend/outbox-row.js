@@ -9,7 +9,7 @@ import { tracer } from './tracing.js';
 
 /** @param {string} channel @param {unknown} data @param {PublishOptions} options @returns {[string, string, string]} */
 export function outboxRow(channel, data, options = {}) {
-  const read = readOptions('publish', options, true);
+  const read = readOptions('publish', options);
   checkName(channel);
   if (isBlob(data)) throw new TypeError('outboxRow cannot wait for a Blob. Pass await blob.bytes() as data.');
   const content = /** @type {{ type?: string, data: string }} */ (payload(data));

@@ -21,11 +21,11 @@ import { Worker, checkHandler } from './worker.js';
 /** @import { Duration, FollowOptions, Id, List, OutgoingMessage, PublishOptions, RelayOptions, StreamOptions, StreamWriter, Task, WorkOptions } from './types.js' */
 
 /**
- * Reads options with which a `group` selects a part of a queue. A misspelled or undefined one must not select all of it.
+ * Reads options with which a `group` selects a part of a queue. An undefined one must not select all of it.
  * @template {'groups' | 'pause' | 'resume'} C @param {C} call @param {object} options
  */
 function readSelection(call, options) {
-  const read = readOptions(call, options, true);
+  const read = readOptions(call, options);
   if ('group' in options) toId('group', options.group);
   return read;
 }
@@ -214,7 +214,6 @@ export class Relay {
   /** @param {string} name @param {unknown} queue Or one object with all other arguments. @param {unknown} [cron] @param {unknown} options @returns {Promise<any>} */
   async schedule(name, queue, cron, options = {}) {
     if (isPlainObject(queue) && cron === undefined) ({ queue, cron, ...options } = queue);
-    // The server refuses an unknown option. Ignoring one, such as `tz`, would run the schedule at the wrong times.
     const body = { ...readOptions('schedule', options), queue: toText('queue', queue), cron: toText('cron', cron) };
     return (await this.#http.request('PUT', schedulePath(name), body, { needs: 'data' })).data;
   }

@@ -18,11 +18,9 @@ export function signToken(secret, user, options = {}) {
   const { ttl = 300, receive, send, info, claims } = readOptions('signToken', options);
   if (!secret) throw new TypeError('The secret is empty.');
   const now = Math.floor(Date.now() / 1000);
-  // A token without a list gets all that the rules allow, so no list may be dropped here.
-  const miscased = Object.keys(options).find((key) => /^(receive|send)$/i.test(key) && key !== key.toLowerCase());
-  if (miscased) throw new TypeError(`The option ${miscased} must be written in lower case.`);
   const given = Object.entries({ receive, send, info }).filter(([, value]) => value !== undefined);
   const inClaims = /** @type {{}} */ (claims?.wrs ?? {});
+  // A token without a list gets all that the rules allow, so no list may be dropped here.
   const [twice] = given.find(([key]) => key !== 'info' && key in inClaims) ?? [];
   if (twice) throw new TypeError(`Pass ${twice} as an option or in the claim wrs, but not in both.`);
   const own = given.length ? { wrs: { ...inClaims, ...Object.fromEntries(given) } } : {};

@@ -58,8 +58,7 @@ export class Release extends Error {
   constructor(first, second) {
     super();
     const options = isPlainObject(first) && second === undefined ? first : withDelay(first, second);
-    // `new Release({ seconds: 30 })` would run its task again at once, without end.
-    const { delay, at, pause = false } = readOptions('new Release', options, true);
+    const { delay, at, pause = false } = readOptions('new Release', options);
     this.delay = delay;
     this.at = at;
     this.pause = pause;

@@ -2,58 +2,59 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Nack, Relay, signToken } from '../backend/index.js';
+import { Nack, Relay, Release, outboxRow, signToken } from '../backend/index.js';
+import { drain } from '../testing/drain.js';
 
 const URL_OF_MOCK = 'http://wrs.invalid';
 
 function setUp(t) {
-  const warn = t.mock.method(console, 'warn', () => {});
   const fetch = t.mock.fn(async () => Response.json({ message: 'No.' }, { status: 400 }));
-  return {
-    relay: new Relay(URL_OF_MOCK, 'token', { fetch }),
-    fetch,
-    warnings: () => warn.mock.calls.map((call) => call.arguments[1]),
-  };
+  return { relay: new Relay(URL_OF_MOCK, 'token', { fetch }), fetch };
 }
 
-test('every method warns of an unknown option, once', async (t) => {
-  const { relay, warnings } = setUp(t);
-  const options = { colour: 'red', absent: undefined };
-  const calls = {
-    'new Relay': () => new Relay(URL_OF_MOCK, 'token', options),
-    'new Nack': () => new Nack('no', options),
-    signToken: () => signToken('secret', 'ada', options),
-    publish: () => relay.publish('a', '', options),
-    stream: () => relay.stream('a', () => {}, options),
-    work: () => relay.work('a', () => {}, { ...options, lease: 30 }),
-    recheck: () => relay.recheck(options),
-    ...Object.fromEntries(
-      ['closeStream', 'history', 'follow', 'followFeed'].map((method) => [method, () => relay[method]('a', options)]),
+test('every call refuses an unknown option, and sends nothing', async (t) => {
+  const { relay, fetch } = setUp(t);
+  const calls = [
+    (options) => new Relay(URL_OF_MOCK, 'token', options),
+    (options) => new Nack('no', options),
+    (options) => new Release(30, options),
+    (options) => signToken('secret', 'ada', options),
+    (options) => outboxRow('a', '', options),
+    (options) => drain(relay, 'a', () => {}, options),
+    (options) => relay.publish('a', '', options),
+    (options) => relay.publish(['a', 'b'], '', options),
+    (options) => relay.publishMany([{ channel: 'a', data: '', ...options }]),
+    (options) => relay.stream('a', () => {}, options),
+    (options) => relay.work('a', () => {}, options),
+    (options) => relay.recheck(options),
+    (options) => relay.pause('a', 30, options),
+    (options) => relay.result('a', 'a-1', options),
+    (options) => relay.schedule('a', 'a', '@daily', options),
+    (options) => relay.schedule('a', { queue: 'a', cron: '@daily', ...options }),
+    ...['closeStream', 'history', 'follow', 'followFeed', 'groups', 'resume'].map(
+      (method) => (options) => relay[method]('a', options),
     ),
-  };
-  for (const call of [...Object.values(calls), ...Object.values(calls)]) await Promise.allSettled([call()]);
-  const warned = warnings()
-    .filter((text) => text.includes('option'))
-    .map((text) => text.split('. ')[0]);
-  assert.deepEqual(
-    warned,
-    Object.keys(calls).map((method) => `${method} ignores the unknown option "colour"`),
-  );
+  ];
+  for (const call of calls) {
+    for (const colour of ['red', undefined]) {
+      const expected = { name: 'TypeError', message: /has no option "colour". Its options are \w/ };
+      await assert.rejects(async () => call({ colour }), expected, String(call));
+    }
+  }
+  assert.equal(fetch.mock.callCount(), 0);
 });
 
-test('a warning names the right place', async (t) => {
-  const { relay, warnings } = setUp(t);
-  await assert.rejects(relay.publish('a', '', { jobId: 7, attempts: 3, timeLimit: 5, key: 'known' }), { status: 400 });
-  await assert.rejects(
-    relay.work('a', () => {}, { limiter: { max: 1 }, lease: 30 }),
-    { status: 400 },
-  );
-  assert.deepEqual(warnings(), [
-    'publish ignores the unknown option "jobId". To add a task only once, pass "key" to publish.',
-    'publish ignores the unknown option "attempts". Set "queue.attempts" in the settings of the queue.',
-    'publish ignores the unknown option "timeLimit". It is an option of work.',
-    'work ignores the unknown option "limiter". Set "queue.rate" in the settings of the queue.',
-  ]);
+test('the error names the right place', async (t) => {
+  const { relay } = setUp(t);
+  for (const [name, advice] of Object.entries({
+    startAfter: 'Pass "at" or "delay" to publish.',
+    jobId: 'To add a task only once, pass "key" to publish.',
+    attempts: 'Set "queue.attempts" in the settings of the queue.',
+    timeLimit: 'It is an option of work.',
+  })) {
+    const message = `publish has no option "${name}". ${advice}`;
+    await assert.rejects(relay.publish('a', '', { key: 'known', [name]: 7 }), { message });
+  }
 });
 
 test('signToken drops no list of rights', () => {
@@ -64,5 +65,5 @@ test('signToken drops no list of rights', () => {
   assert.throws(() => own({ send: ['*'], claims: { wrs: { send: ['a:1'] } } }), /not in both/);
   assert.throws(() => own({ claims: { wrs: { receive: undefined } } }), /wrs is empty/);
   assert.deepEqual([{ receive: undefined }, { send: [], claims: { wrs: {} } }].map(own), [undefined, { send: [] }]);
-  assert.throws(() => own({ Receive: ['a:1'] }), /Receive must be written in lower case/);
+  assert.throws(() => own({ Receive: ['a:1'] }), /no option "Receive"/);
 });
