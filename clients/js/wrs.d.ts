@@ -149,8 +149,8 @@ export interface PublishOptions {
    */
   group?: string;
   /**
-   * On a work queue: replaces the last task of `group`, if that still waits and was also added with `replace`. If such a task is running, it
-   * is not retried. With `at`, the new time wins. It needs the right to manage the queue.
+   * On a work queue: replaces the last task of `group`, if that has never started and was also added with `replace`. With `at`, the new time
+   * wins. If such a task has started, it keeps its retries, and the new task starts after it has ended. It needs the right to manage the queue.
    */
   replace?: boolean;
   /** On a work queue: from -100 to 100, and a higher one starts first. A user's JWT may not set it. */

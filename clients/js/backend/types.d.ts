@@ -186,8 +186,9 @@ export interface PublishOptions {
    */
   group?: Id | null;
   /**
-   * Replaces the last task of `group`, if that still waits, was also added with `replace`, and has the same `name` and `user`. If such a task
-   * is running, it is not retried. With `at`, the new time wins. With `delay`, the earlier time does.
+   * Replaces the last task of `group`, if that has never started, was also added with `replace`, and has the same `name` and `user`.
+   * With `at`, the new time wins. With `delay`, the earlier time does. If such a task has started, it keeps its retries. The new task then
+   * starts after it has ended, and inherits nothing from it.
    */
   replace?: boolean;
   /** From -100 to 100. A higher one starts first among the due tasks of its group. The default is 0. An ordered queue refuses it together with `group`. */
@@ -310,8 +311,9 @@ export class Relay {
   /** Deletes a task, and cancels its handler within about two seconds. False if the task was already gone. */
   cancel(queue: string, cursor: string): Promise<boolean>;
   /**
-   * Deletes the waiting tasks of a group, and returns their number. A running task may finish, but never starts again. Dead letters stay.
-   * It waits up to 10 minutes, and is not retried after an unknown outcome, because the number would then be too low.
+   * Deletes the waiting tasks of a group, including those that wait for a retry, and returns their number. A running task continues, and
+   * keeps its retries. Dead letters stay. The call waits up to 10 minutes, and is not retried after an unknown outcome, because the number
+   * would then be too low.
    */
   cancelGroup(queue: string, group: Id): Promise<number>;
   /** Returns the `limit` groups with the most tasks, by default 20 and at most 100. With `group`, the list has exactly that one. */

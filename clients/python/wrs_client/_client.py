@@ -115,8 +115,9 @@ class Client:
 
         A task waits for `delay`, or until `at`, for up to 366 days. `at` is a `datetime` with a time zone, or text with an offset.
 
-        With `replace`, the task takes the place of the last one of its `group`, if that still waits, was also added with `replace`, and has
-        the same `name` and `user`. If such a task is running, it is not retried. With `at`, the new time wins. With `delay`, the earlier does.
+        With `replace`, the task takes the place of the last one of its `group`, if that has never started, was also added with `replace`,
+        and has the same `name` and `user`. With `at`, the new time wins. With `delay`, the earlier does. If such a task has started, it
+        keeps its retries. The new task then starts after it has ended, and inherits nothing from it.
 
         `priority` is from -100 to 100, and a higher one starts first among the due tasks of its group. The default is 0. An ordered
         queue refuses it together with a `group`.
@@ -224,10 +225,10 @@ class Client:
         return True
 
     async def cancel_group(self, queue: str, group: Id) -> int:
-        """Deletes the waiting tasks of a group, and returns their number. A running task may finish, but never starts again.
+        """Deletes the waiting tasks of a group, including those that wait for a retry, and returns their number.
 
-        It waits up to 10 minutes, and is not retried after an unknown outcome, because the number would then be too low.
-        Dead letters stay.
+        A running task continues, and keeps its retries. Dead letters stay. The call waits up to 10 minutes, and is not retried after
+        an unknown outcome, because the number would then be too low.
         """
         return await cancel_group(self._http, queue, to_id("group", group))
 
