@@ -18,6 +18,18 @@ from site_tasks import echo
 with transaction.atomic(), transaction.atomic("other"):
     print(echo.enqueue(7).id)
 """
+# Only the package of 0.12 lets a transaction wait for its own task.
+AWAIT = """
+import time
+from django.db import transaction
+from site_tasks import echo
+with transaction.atomic():
+    result = echo.enqueue(7)
+    while not result.is_finished:
+        time.sleep(0.1)
+        result.refresh()
+print(result.return_value)
+"""
 
 
 @pytest.fixture(params=["sqlite", "postgresql"])
@@ -71,3 +83,5 @@ def test_either_version_runs_the_tasks_of_the_other_and_finds_their_results(stac
         run(PACKAGE, "migrate", "--database", alias)
     check(PACKAGE, old)
     check(old, PACKAGE)
+    start(PACKAGE, "wrs_worker", "default")
+    assert run(old, "shell", "--no-imports", "-c", AWAIT) == "[[7], {}]"

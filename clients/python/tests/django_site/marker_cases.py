@@ -20,7 +20,7 @@ from django.db.models import signals
 from django.tasks import task_backends
 from django.test import override_settings
 from django.utils import timezone
-from site_tasks import Refused, echo, fail, write
+from site_tasks import echo, write
 from support import PATIENCE, Process, tasks, until, working
 from transaction_cases import rolled_back
 from wrs_client import Nack, Relay, RelayError
@@ -95,10 +95,6 @@ def without_table(alias):
 def committed(task=echo, *arguments):
     with transaction.atomic():
         return task.enqueue(*arguments)
-
-
-def waivers(server):
-    return server.relay.request("GET", f"/channels?search={_markers.WAIVER_PREFIX}")["data"]
 
 
 def wait_for_release(server, caplog, result):
@@ -229,25 +225,16 @@ def test_an_operator_can_retry_the_task_of_a_transaction_that_commits_after_a_da
     until(lambda: refreshed(result).status, "SUCCESSFUL")
 
 
-@pytest.mark.parametrize("is_deferred", [False, True])
-@pytest.mark.parametrize("block", [transaction.atomic, rolled_back])
-def test_a_worker_runs_only_the_task_that_its_transaction_polls(server, worker, monkeypatch, block, is_deferred):
+@pytest.mark.parametrize(("block", "status"), [(transaction.atomic, "SUCCESSFUL"), (rolled_back, "FAILED")])
+def test_a_worker_does_not_run_a_task_that_its_transaction_polls(worker, monkeypatch, signalled, block, status):
     monkeypatch.setattr(_transactions, "HOLD_SECONDS", 0.01)
+    monkeypatch.setattr(_transactions, "WAITING_SECONDS", 1)
     with block():
-        other = echo.enqueue()
-        result = echo.using(run_after=timezone.now() + timedelta(seconds=is_deferred)).enqueue(7)
-        until(lambda: refreshed(result).status, "SUCCESSFUL")
-        assert (result.return_value, len(waivers(server))) == ([[7], {}], 1)
-        assert server.relay.task(QUEUE, cursor(other)).finished_at is None
-    assert waivers(server) == []
-
-
-def test_the_retry_of_a_polled_task_runs_after_the_commit(server):
-    with transaction.atomic():
-        result = fail.enqueue("own")
-        until(lambda: refreshed(result) and tasks(server, QUEUE), [("ready", 0)])
-    with pytest.raises(Refused):
-        run_tasks()
+        result = echo.enqueue()
+        with pytest.raises(RuntimeError, match="its own transaction waits for it"):
+            until(lambda: refreshed(result).is_finished, True)
+        assert signalled == [("enqueued", "READY", 0)]
+    until(lambda: refreshed(result).status, status)
 
 
 def test_a_read_only_transaction_gets_no_marker(markers):
@@ -411,12 +398,15 @@ def test_concurrent_transactions_can_read_and_enqueue(markers):
     assert [refreshed(result).status for result in results] == ["SUCCESSFUL"] * 4
 
 
-def test_a_task_that_its_transaction_polls_can_write(worker):
+def test_a_transaction_that_has_enqueued_keeps_no_other_from_writing():
+    def write_and_close():
+        with contextlib.closing(connections["default"]):
+            return write.call()
+
     connections["default"].close()
-    with transaction.atomic():
-        result = write.enqueue()
-        until(lambda: refreshed(result).is_finished, True)
-    assert (result.status, result.attempts) == ("SUCCESSFUL", 1)
+    with ThreadPoolExecutor() as pool, transaction.atomic():
+        echo.enqueue()
+        assert pool.submit(write_and_close).result(PATIENCE) > 0
 
 
 @only_sqlite

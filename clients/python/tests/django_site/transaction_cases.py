@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import time
 import unittest
 import unittest.mock
 from datetime import timedelta
@@ -220,13 +221,41 @@ def test_a_task_starts_between_the_commit_hooks_around_it(states):
     assert seen == ["delayed", "ready"]
 
 
-def test_polling_starts_only_the_awaited_task(states):
-    with transaction.atomic():
-        echo.enqueue()
-        result = echo.enqueue()
-        result.refresh()
+@pytest.mark.parametrize("delay", [0, 600])
+def test_polling_starts_no_task_and_raises_after_ten_polls_and_five_seconds(states, monkeypatch, delay):
+    clock = unittest.mock.Mock(wraps=time)
+    monkeypatch.setattr(_transactions, "time", clock)
+
+    def poll(result, *moments):
+        for moment in moments:
+            clock.monotonic.return_value = 1000 + moment
+            result.refresh()
+
+    with transaction.atomic(), transaction.atomic("other"):
+        task = echo.using(run_after=timezone.now() + timedelta(seconds=delay))
+        seldom, briefly = task.enqueue(), task.enqueue()
+        poll(seldom, *range(0, 900, 100))
+        poll(briefly, *[900] * 20, 904.9)
+        for refresh in (lambda: poll(briefly, 905), async_to_sync(seldom.arefresh)):
+            with pytest.raises(RuntimeError, match=r"its own transaction waits for it.* outside atomic\(\)"):
+                refresh()
         assert states() == ["delayed"] * 2
-        until(lambda: result.refresh() or states(), ["ready", "delayed"])
+    poll(seldom, 2000)
+    assert states() == ["delayed" if delay else "ready"] * 2
+
+
+def test_a_transaction_can_poll_the_tasks_that_do_not_wait_for_it(monkeypatch):
+    monkeypatch.setattr(_transactions, "WAITING_SECONDS", 0)
+    with transaction.atomic():
+        finished = echo.using(run_after=timezone.now() + timedelta(minutes=10)).enqueue()
+        run_tasks(deferred=True)
+        for _ in range(_transactions.WAITING_POLLS):
+            finished.refresh()
+        earlier = echo.enqueue()
+    with transaction.atomic():
+        for _ in range(_transactions.WAITING_POLLS):
+            earlier.refresh()
+    assert (finished.status, earlier.status) == ("SUCCESSFUL", "READY")
 
 
 def test_a_commit_skips_the_tasks_that_no_longer_wait(server, states, monkeypatch, caplog):
@@ -287,7 +316,9 @@ def test_without_autocommit_the_task_of_a_block_waits_for_the_manual_end(states,
         transaction.set_autocommit(True)
 
 
-def test_a_test_case_holds_no_task_and_only_its_own_rollbacks_cancel(states, markers):
+def test_a_test_case_holds_no_task_and_only_its_own_rollbacks_cancel(states, markers, monkeypatch):
+    monkeypatch.setattr(_transactions, "WAITING_SECONDS", 0)
+
     class Case(TestCase):
         databases = ("default", "other")
 
@@ -298,7 +329,9 @@ def test_a_test_case_holds_no_task_and_only_its_own_rollbacks_cancel(states, mar
 
         def test(self):
             with self.captureOnCommitCallbacks() as callbacks, transaction.atomic():
-                echo.enqueue()
+                result = echo.enqueue()
+                for _ in range(_transactions.WAITING_POLLS):
+                    result.refresh()
             with rolled_back():
                 echo.enqueue()
             assert (states(), callbacks, markers()) == (["ready"] * 2, [], [0, 0])

@@ -142,7 +142,6 @@ class Backend(BaseTaskBackend):
         missing = TaskResultDoesNotExist(
             f"There is no task {result_id!r}. wrs remembers a finished task only for its queue's `keep`."
         )
-        _transactions.start_if_awaited(str(result_id))
         parts = RESULT_ID.fullmatch(str(result_id))
         if not parts or not (stored := self._find(parts["queue"], parts["cursor"])):
             raise missing
@@ -154,6 +153,8 @@ class Backend(BaseTaskBackend):
             raise missing
         result = load_result(self.alias, invocation, parts["cursor"], stored.priority)
         set_stored_state(result, stored)
+        if not result.is_finished:
+            _transactions.count_poll(result.id)
         return result
 
     def _find(self, queue: str, cursor: str) -> TaskInfo | None:

@@ -218,19 +218,10 @@ def insert_deferred(connection: Any, markers: list[NewMarkers]) -> None:
             _sqlite.insert(connection, TABLE, rows)
 
 
-def waiver_name(nonce: str) -> str:
-    """While this channel exists, the task needs no marker. It is in wrs, because a transaction cannot show a row to a worker before its commit."""
-    return WAIVER_PREFIX + nonce
-
-
-def waive(relay: Relay, nonce: str) -> None:
-    settings = {"pattern": "pub-sub", "timeout": f"{TRANSACTION_SECONDS_MAX}s"}
-    relay.request("PUT", channel_path(waiver_name(nonce)), settings)
-
-
 def _is_waived(relay: Relay, nonce: str) -> bool:
+    """A transaction in the package of 0.12 creates this channel while it polls its own task. It would never commit unless the task runs."""
     try:
-        relay.request("GET", channel_path(waiver_name(nonce)))
+        relay.request("GET", channel_path(WAIVER_PREFIX + nonce))
     except RelayError as error:
         # Only the API token can read or create a waiver.
         if isinstance(error, ForeignResponse) or error.status not in (404, *FORBIDDEN_STATUSES):

@@ -1,6 +1,6 @@
 """Inserts markers on SQLite, where a transaction keeps each lock until it ends, and only one can write.
 
-Before the commit, nothing here takes a lock. Even a read would keep a task that the transaction polls from writing.
+Before the commit, nothing here takes a lock. Even a read would keep other connections from committing their writes.
 """
 
 import os

@@ -20,12 +20,13 @@ from .._errors import RelayError
 from .._http import channel_path, log
 from .._io_blocking import run
 from .._responses import ForeignResponse
-from ._markers import NewMarkers, insert_deferred, sqlstate, waive, waiver_name
+from ._markers import NewMarkers, insert_deferred, sqlstate
 
 # A task whose start has failed is this late.
 HOLD_SECONDS = 15 * 60
-# A caller that polls a result for this long waits for it. One that only shows the status must not start the task.
-POLL_SECONDS = 0.5
+# A caller that polls a result this often and for this long waits for it. One that only shows the status must not get an error.
+WAITING_POLLS = 10
+WAITING_SECONDS = 5
 # A well-formed cursor that no task has.
 UNUSED_CURSOR = "AAAAAAAA-1"
 CHECKED_QUEUES_MAX = 256
@@ -43,7 +44,7 @@ class PendingTask:
     run_after: int | None
     is_held: bool
     """Whether the task waits for the commit."""
-    is_waived: bool = False
+    polls: int = 0
     first_polled_at: float | None = None
     number: int = field(default_factory=lambda: next(_sequence))
     process: int = field(default_factory=os.getpid)
@@ -252,15 +253,19 @@ def _observers() -> Iterator[_Observer]:
     return (each._wrs_observer for each in opened if hasattr(each, "_wrs_observer"))
 
 
-def start_if_awaited(result_id: str) -> None:
-    """Otherwise the task and its caller would wait for each other."""
-    for observer in _observers():
-        if (task := observer.tasks.get(result_id)) and task.is_held:
-            task.first_polled_at = task.first_polled_at or time.monotonic()
-            if task.can_start and time.monotonic() - task.first_polled_at >= POLL_SECONDS:
-                waive(task.relay, task.markers.nonce)
-                task.is_waived = True
-                _end_hold(task)
+def count_poll(result_id: str) -> None:
+    """Raises if this thread waits for a task that waits for this thread's commit."""
+    task = next((each.tasks[result_id] for each in _observers() if result_id in each.tasks), None)
+    if not (task and task.is_held and task.process == os.getpid()):
+        return
+    task.polls += 1
+    task.first_polled_at = task.first_polled_at or time.monotonic()
+    if task.polls >= WAITING_POLLS and time.monotonic() - task.first_polled_at >= WAITING_SECONDS:
+        raise RuntimeError(
+            f"Task {task.cursor} of {task.channel} cannot start while its own transaction waits for it, because it starts only after "
+            "the commit. Wait for the result outside atomic(). With ATOMIC_REQUESTS, decorate the view with "
+            "@transaction.non_atomic_requests."
+        )
 
 
 def start_held_tasks() -> None:
@@ -277,18 +282,12 @@ def _end_hold(task: PendingTask) -> None:
     task.is_held = False
 
 
-def _end_waiver(task: PendingTask) -> None:
-    if task.is_waived:
-        task.relay.delete_channel(waiver_name(task.markers.nonce))
-
-
 def _start(tasks: list[PendingTask]) -> None:
     """Does not raise, because the transaction has ended. It stops at a failure, so that an outage costs the caller `RETRY_FOR` only once."""
     try:
         for task in tasks:
             if task.can_start:
                 _end_hold(task)
-            _end_waiver(task)
     except RelayError as error:
         log.warning(
             "Cannot start %d tasks after their transaction. They are stored, and start within %g seconds: %s",
@@ -309,7 +308,6 @@ def _cancel(tasks: list[PendingTask]) -> None:
     )
     for index, task in enumerate(tasks):
         try:
-            _end_waiver(task)
             _request(task.relay, task.channel, task.cursor, "cancel")
         except RelayError as error:
             text = "Cannot cancel %d tasks of a transaction that was rolled back. They become dead letters instead: %s"
