@@ -247,6 +247,40 @@ def test_a_read_only_transaction_gets_no_marker(markers):
     assert [refreshed(result).status for result in (alone, beside)] == ["SUCCESSFUL"] * 2
 
 
+@pytest.mark.parametrize("has_autocommit", [True, False])
+def test_a_read_only_transaction_needs_no_table(stack, markers, has_autocommit):
+    stack.enter_context(without_table("other"))
+    replica = stack.enter_context(contextlib.closing(connections["replica"]))
+    replica.close()
+    replica.set_autocommit(has_autocommit)
+    with transaction.atomic(), transaction.atomic("replica"), replica.cursor() as query:
+        result = echo.enqueue()
+        query.execute("SELECT 1")
+    replica.commit()
+    assert (run_tasks(), refreshed(result).status) == (1, "SUCCESSFUL")
+
+
+@only_postgresql
+def test_a_transaction_that_may_not_insert_a_marker_stores_no_task_and_remains_usable(server):
+    with transaction.atomic(), connections["default"].cursor() as query:
+        query.execute("SET LOCAL ROLE pg_read_all_data")
+        with pytest.raises(DatabaseError, match="permission denied for table wrs_client_marker"):
+            echo.enqueue()
+        query.execute("RESET ROLE")
+        result = echo.enqueue()
+    assert (tasks(server, QUEUE), run_tasks(), refreshed(result).status) == ([("ready", 0)], 1, "SUCCESSFUL")
+
+
+@only_postgresql
+def test_markers_use_no_subtransactions():
+    with transaction.atomic(), connections["default"].cursor() as query:
+        for _ in range(3):
+            echo.enqueue()
+        # A row of a subtransaction would have the id of that.
+        query.execute("SELECT count(*) FROM wrs_client_marker WHERE xmin = pg_current_xact_id()::xid")
+        assert query.fetchone() == (3,)
+
+
 def test_a_database_error_in_the_worker_only_fails_the_attempt(server, monkeypatch):
     result = committed()
     monkeypatch.setattr(_markers, "TRANSACTION_SECONDS_MAX", 0)

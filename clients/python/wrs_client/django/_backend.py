@@ -112,23 +112,21 @@ class Backend(BaseTaskBackend):
         # A commit can only make a task ready, so a deferred task keeps its own delay.
         if committing and delay is None:
             delay = _transactions.HOLD_SECONDS
-        with _markers.insert(committing, self.alias, task.queue_name, now) as markers:
-            invocation = Invocation(
-                path=task.module_path,
-                args=args,
-                kwargs=kwargs,
-                queue=task.queue_name,
-                enqueued_at=now,
-                run_after=run_after,
-                nonce=markers.nonce,
-            )
-            # Django accepts a whole number as a float.
-            priority = int(task.priority)
-            cursor = relay.publish(
-                channel, invocation.sign(), name=invocation.name, delay=delay, priority=priority
-            ).cursor
-            if cursor:
-                markers.set_task(relay, channel, cursor)
+        markers = _markers.prepare(committing, self.alias, task.queue_name, now)
+        invocation = Invocation(
+            path=task.module_path,
+            args=args,
+            kwargs=kwargs,
+            queue=task.queue_name,
+            enqueued_at=now,
+            run_after=run_after,
+            nonce=markers.nonce,
+        )
+        # Django accepts a whole number as a float.
+        priority = int(task.priority)
+        cursor = relay.publish(channel, invocation.sign(), name=invocation.name, delay=delay, priority=priority).cursor
+        if cursor:
+            markers.insert(relay, channel, cursor)
         result = new_result(task, self.alias, invocation, cursor)
         if transactions and cursor:
             pending = _transactions.PendingTask(relay, channel, cursor, markers, run_after, bool(committing))

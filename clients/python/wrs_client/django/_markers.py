@@ -48,6 +48,8 @@ NOT_COMMITTED = (
     "If it still commits, retry the task."
 )
 TABLE = "wrs_client_marker"
+# It fails as the insert of a marker would. Because it writes nothing, PostgreSQL does not count its savepoint as a subtransaction.
+INSERT_NOTHING = f"INSERT INTO {TABLE} SELECT * FROM {TABLE} WHERE 1 = 0"
 # A tenant has a table of its own if its search path omits the shared schema.
 OTHER_SCHEMAS = f"""
 SELECT relnamespace::regnamespace::text FROM pg_class
@@ -141,27 +143,23 @@ class NewMarkers:
     def nonce(self) -> str:
         return "_".join([self.key, *map(_tag, self.aliases)])
 
-    def set_task(self, relay: Relay, channel: str, cursor: str) -> None:
-        """Records where wrs has stored the task, so that a worker can find out when it has ended."""
+    def insert(self, relay: Relay, channel: str, cursor: str) -> None:
+        """Call this after the publish, so that a task whose `enqueue` has raised lacks a marker, and never runs.
+
+        It uses no savepoint, because PostgreSQL slows down once a transaction has written inside more than 64 of them.
+        """
         if self.aliases:
+            # With these, a worker can find out when the task has ended.
             queue_id = _cached_queue_id(relay, channel, cursor.partition("-")[0])
             self.fields |= {"queue_id": queue_id, "cursor": cursor}
         for alias in self.aliases:
             if alias not in self.deferred and not connections[alias].needs_rollback:
-                self._update(alias)
+                with table(alias) as rows:
+                    # Unlike `create`, this sends no signal, whose receiver could enqueue another task.
+                    rows.bulk_create([rows.model(**self.row(alias))])
 
     def row(self, alias: str) -> dict[str, object]:
         return {"id": _marker_id(self.key, alias)} | self.fields
-
-    def _update(self, alias: str) -> None:
-        changed = ["queue_id", "cursor"]
-        with table(alias) as rows:
-            if connections[alias].features.supports_update_conflicts_with_target:
-                # Under PostgreSQL's SERIALIZABLE, the search of an UPDATE conflicts with other transactions' markers.
-                marker = rows.model(**self.row(alias))
-                rows.bulk_create([marker], update_conflicts=True, update_fields=changed, unique_fields=["id"])
-            else:
-                rows.filter(id=_marker_id(self.key, alias)).update(**{name: self.fields[name] for name in changed})
 
 
 def load_queue_id(relay: Relay, channel: str) -> str:
@@ -174,42 +172,52 @@ def _cached_queue_id(relay: Relay, channel: str, log_id: str) -> str:
     return load_queue_id(relay, channel)
 
 
-@contextlib.contextmanager
-def insert(transactions: list[Any], backend: str, queue: str, now: int) -> Iterator[NewMarkers]:
-    """Publish the task inside this block. An exception removes the markers, so a task whose `enqueue` has raised never runs."""
+def prepare(transactions: list[Any], backend: str, queue: str, now: int) -> NewMarkers:
+    """Chooses the transactions that get a marker. If one needs it and cannot have it, this raises, and the transaction remains usable."""
     new = NewMarkers({"backend": backend, "queue": queue, "created_at": now, "check_at": now})
-    with contextlib.ExitStack() as savepoints:
-        for connection in transactions:
-            alias = connection.alias
-            try:
-                if connection.needs_rollback:
-                    # Such a transaction allows no query. Its task still needs the marker, and never gets it.
-                    pass
-                # Without autocommit, SQLite can commit without a call that the backend sees.
-                elif connection.vendor == "sqlite" and connection.commit_on_exit:
-                    if _sqlite.is_read_only(connection):
-                        continue
-                    with table(alias):
-                        _sqlite.check_table(connection, TABLE)
-                    new.deferred.add(alias)
-                else:
-                    savepoints.push(_insert_after_savepoint(alias, **new.row(alias)))
-            except DatabaseError as error:
-                # A read-only transaction, as on a replica, has nothing to commit.
-                if not is_read_only(error):
-                    raise
+    for connection in transactions:
+        # A transaction that needs a rollback allows no query. Its task still needs the marker, and never gets it.
+        if connection.needs_rollback or _is_writable(connection):
+            new.aliases.append(connection.alias)
+            if _defers_markers(connection) and not connection.needs_rollback:
+                new.deferred.add(connection.alias)
+    return new
+
+
+def _defers_markers(connection: Any) -> bool:
+    """Without autocommit, SQLite can commit without a call that the backend sees."""
+    return bool(connection.vendor == "sqlite" and connection.commit_on_exit)
+
+
+def _is_writable(connection: Any) -> bool:
+    """A read-only transaction, as on a replica, has nothing to commit, so its database needs no table."""
+    if connection.vendor == "sqlite" and _sqlite.is_read_only(connection):
+        return False
+    try:
+        with table(connection.alias):
+            if _defers_markers(connection):
+                _sqlite.check_table(connection, TABLE)
             else:
-                new.aliases.append(alias)
-        yield new
+                with transaction.atomic(connection.alias), connection.cursor() as cursor:
+                    cursor.execute(INSERT_NOTHING)
+    except MissingTable:
+        # PostgreSQL reports a missing table before a read-only transaction.
+        if not _is_read_only_on_postgresql(connection):
+            raise
+        return False
+    except DatabaseError as error:
+        if not is_read_only(error):
+            raise
+        return False
+    return True
 
 
-def _insert_after_savepoint(alias: str, **fields: object) -> contextlib.ExitStack:
-    """Returns the savepoint, which is still open."""
-    with table(alias) as rows, contextlib.ExitStack() as savepoint:
-        savepoint.enter_context(transaction.atomic(alias))
-        # Unlike `create`, this sends no signal, whose receiver could enqueue another task.
-        rows.bulk_create([rows.model(**fields)])
-        return savepoint.pop_all()
+def _is_read_only_on_postgresql(connection: Any) -> bool:
+    if connection.vendor != "postgresql":
+        return False
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT current_setting('transaction_read_only')::boolean")
+        return bool(cursor.fetchone()[0])
 
 
 def insert_deferred(connection: Any, markers: list[NewMarkers]) -> None:
