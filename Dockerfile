@@ -1,4 +1,4 @@
-# The container image: one static binary, and an empty data directory.
+# The container image: one static binary, its licences, and an empty data directory.
 #
 #   docker build --tag wrs .
 #
@@ -23,9 +23,14 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked --mount=t
 # Podman and older Kubernetes deny port 80 to ordinary users. The capability is permitted but not effective (`+ep`), because a
 # container that drops all capabilities could otherwise not start the program. The server raises it when it needs it.
 RUN setcap cap_net_bind_service=+p /out/wrs
+RUN install -D -m 0644 -t /out/licenses LICENSE-APACHE LICENSE-MIT \
+    && install -D -m 0644 -t /out/licenses/third-party third-party/* \
+    && dpkg-query --show --showformat 'This build of wrs contains glibc ${source:Version} from Debian, without changes.\n' libc6-dev \
+        >/out/licenses/third-party/glibc-source.txt
 
 FROM scratch
 COPY --from=build /out/wrs /wrs
+COPY --from=build /out/licenses /licenses
 # A new volume gets the owner of the directory that it covers.
 COPY --from=build --chown=65532:65532 /out/data /data
 USER 65532:65532

@@ -15,6 +15,7 @@ import pytest
 import websockets.sync.client
 import yaml
 from conftest import ROOT
+from licenses import assert_has_licenses
 from processes import Broker, Process, eventually, reserve_port, unshared
 
 PATIENCE = 20
@@ -308,7 +309,9 @@ def test_the_image_asks_for_liveness_and_may_use_port_80(tmp_path):
         (layer,) = manifest["Layers"]
         with tarfile.open(fileobj=archive.extractfile(layer)) as files:
             capability = files.getmember("wrs").pax_headers["SCHILY.xattr.security.capability"]
-            assert (files.getnames(), files.getmember("data").uid) == (["data", "wrs"], 65532)
+            assert ([name for name in files.getnames() if "/" not in name], files.getmember("data").uid) == (["data", "licenses", "wrs"], 65532)
+            files.extractall(tmp_path, [member for member in files if member.name.startswith("licenses/")])
+    assert_has_licenses(tmp_path / "licenses")
     assert manifest["RepoTags"] == ["docker.io/library/wrs:1.2.3"]
     # Swarm kills what is unhealthy, and a node that has lost its majority heals by itself.
     assert config["Healthcheck"]["Test"] == ["CMD", "/wrs", "health", "--live"]

@@ -8,9 +8,11 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+import tarfile
 
 import pytest
 from durable_node import API_TOKEN, DurableNode
+from licenses import assert_has_licenses
 from processes import PATIENCE, Process
 from test_docs import examples
 
@@ -85,7 +87,9 @@ def test_the_tests_are_not_packed(project: pathlib.Path) -> None:
 def test_the_npm_package_of_the_server_has_the_command(binary: str, project: pathlib.Path) -> None:
     assert run(project, "npm", "exec", "--offline", "--no", "--", "wrs", "--version") == run(project, binary, "--version")
     [package] = project.glob("node_modules/wrs-server-*")
-    assert sorted(path.name for path in package.rglob("*") if path.is_file()) == ["LICENSE-APACHE", "LICENSE-MIT", "package.json", "wrs"]
+    assert sorted(path.name for path in package.iterdir()) == ["LICENSE-APACHE", "LICENSE-MIT", "bin", "package.json", "third-party"]
+    assert [path.name for path in (package / "bin").iterdir()] == ["wrs"]
+    assert_has_licenses(package)
     assert "scripts" not in json.loads((package / "package.json").read_text())
 
 
@@ -94,12 +98,22 @@ def test_the_wheel_of_the_server_has_the_command(binary: str, built: pathlib.Pat
     run(tmp_path, sys.executable, "-m", "venv", "--without-pip", "venv")
     run(tmp_path, *pip, "install", "--no-index", *built.glob("wrs_server-*.whl"))
     assert run(tmp_path, tmp_path / "venv/bin/wrs", "--version") == run(tmp_path, binary, "--version")
+    [licenses] = tmp_path.glob("venv/lib/*/site-packages/wrs_server-*.dist-info/licenses")
+    assert_has_licenses(licenses)
     # The Python package finds it, although the environment is not activated.
     libraries = os.pathsep.join([str(ROOT / "clients/python"), sysconfig.get_path("purelib")])
     script = "from wrs_client.testing import Server\nwith Server() as server: server.relay.publish('room:lobby', 'hello')"
     run(tmp_path, tmp_path / "venv/bin/python", "-B", "-c", script, PYTHONPATH=libraries)
     run(tmp_path, *pip, "uninstall", "--yes", "wrs-server")
     assert not (tmp_path / "venv/bin/wrs").exists()
+
+
+def test_the_archive_has_the_licenses(built: pathlib.Path, tmp_path: pathlib.Path) -> None:
+    [path] = built.glob("wrs-*.tar.gz")
+    with tarfile.open(path) as archive:
+        archive.extractall(tmp_path, (member for member in archive if "/share/doc/" in member.name))
+    [documents] = tmp_path.glob("*/share/doc/wrs")
+    assert_has_licenses(documents)
 
 
 def test_jest_requires_the_package_and_finds_the_installed_server(project: pathlib.Path) -> None:
