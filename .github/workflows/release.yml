@@ -96,7 +96,15 @@ jobs:
         run: |
           rustup component add llvm-tools
           sudo apt-get update -qq
-          sudo apt-get install -y -qq buildah libcap2-bin nats-server redis-server
+          sudo apt-get install -y -qq buildah libc6-dev libcap2-bin nats-server redis-server
+      # The previous step has updated glibc, because Ubuntu serves only the source of its current version.
+      - name: Pack the source of glibc, which the LGPL requires beside a static binary
+        if: runner.os == 'Linux'
+        env:
+          VERSION: ${{ needs.versions.outputs.version }}
+        run: |
+          file=wrs-$VERSION-$(uname -m)-glibc-source.tar
+          scripts/pack-glibc-source "dist/$file" "$REPOSITORY_URL/releases/download/v$VERSION/$file"
       - name: Build the server
         timeout-minutes: 120
         env:
@@ -181,34 +189,51 @@ jobs:
           name: release
           path: dist
 
-  publish:
+  # Each destination has its own job, so that a failed one can run again alone. The registries wait for the GitHub release, because
+  # their files refer to the source of glibc in it.
+  publish-github:
     if: github.event_name == 'push'
     needs: [versions, checksums]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:
       contents: write
-      packages: write
-    env:
-      VERSION: ${{ needs.versions.outputs.version }}
-      PRERELEASE: ${{ contains(needs.versions.outputs.version, '-') }}
     steps:
       - uses: actions/download-artifact@v7
         with:
           name: release
           path: dist
-      - uses: actions/setup-node@v6
+      - name: Verify the checksums
+        working-directory: dist
+        run: sha256sum --check SHA256SUMS
+      - name: Publish the release
+        env:
+          GH_TOKEN: ${{ github.token }}
+          VERSION: ${{ needs.versions.outputs.version }}
+          PRERELEASE: ${{ contains(needs.versions.outputs.version, '-') }}
+        run: |
+          gh release create "$GITHUB_REF_NAME" dist/* --repo "$GITHUB_REPOSITORY" --verify-tag --prerelease="$PRERELEASE" \
+            --title "wrs $VERSION" --notes "See the [changelog]($REPOSITORY_URL/blob/$GITHUB_REF_NAME/CHANGELOG.md)."
+
+  publish-image:
+    needs: [versions, publish-github]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    permissions:
+      packages: write
+    steps:
+      - uses: actions/download-artifact@v7
         with:
-          node-version: 26
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.15"
+          name: release
+          path: dist
       - name: Verify the checksums
         working-directory: dist
         run: sha256sum --check SHA256SUMS
       - name: Publish the image
         env:
           GH_TOKEN: ${{ github.token }}
+          VERSION: ${{ needs.versions.outputs.version }}
+          PRERELEASE: ${{ contains(needs.versions.outputs.version, '-') }}
         run: |
           sudo apt-get update -qq
           sudo apt-get install -y -qq buildah
@@ -219,32 +244,52 @@ jobs:
           # The OCI format would drop the image's health check.
           buildah manifest push --all --format v2s2 release "docker://$image:$VERSION"
           [ "$PRERELEASE" = true ] || buildah manifest push --all --format v2s2 release "docker://$image:latest"
-      - name: Publish the release
+
+  # npm and PyPI trust this file's name and the job's environment, so there is no stored token. tests/COMPATIBILITY.md has the setup.
+  publish-npm:
+    if: vars.PUBLISH_NPM == 'true'
+    needs: [versions, publish-github]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    environment: npm
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          name: release
+          path: dist
+      - name: Verify the checksums
+        working-directory: dist
+        run: sha256sum --check SHA256SUMS
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
+      - name: Publish the npm package
         env:
-          GH_TOKEN: ${{ github.token }}
-        run: |
-          gh release create "$GITHUB_REF_NAME" dist/* --repo "$GITHUB_REPOSITORY" --verify-tag --prerelease="$PRERELEASE" \
-            --title "wrs $VERSION" --notes "See the [changelog]($REPOSITORY_URL/blob/$GITHUB_REF_NAME/CHANGELOG.md)."
-      - name: Publish the npm package, if the repository has the secret NPM_TOKEN
-        env:
-          NPM_TOKEN: ${{ secrets.NPM_TOKEN }}
-        run: |
-          if [ -z "$NPM_TOKEN" ]; then
-            echo "::notice::NPM_TOKEN is not set. The npm package is only attached to the release."
-            exit
-          fi
-          registry=$(npm config get registry)
-          npm config set "${registry#https:}:_authToken" "$NPM_TOKEN"
-          if [ "$PRERELEASE" = true ]; then tag=next; else tag=latest; fi
-          npm publish ./dist/wrs-client-*.tgz --access public --tag "$tag"
-      - name: Publish the wheels, if the repository has the secret PYPI_TOKEN
-        env:
-          TWINE_USERNAME: __token__
-          TWINE_PASSWORD: ${{ secrets.PYPI_TOKEN }}
-        run: |
-          if [ -z "$TWINE_PASSWORD" ]; then
-            echo "::notice::PYPI_TOKEN is not set. The wheels are only attached to the release."
-            exit
-          fi
-          python -m pip install --quiet twine
-          python -m twine upload --non-interactive dist/*.whl
+          TAG: ${{ contains(needs.versions.outputs.version, '-') && 'next' || 'latest' }}
+        run: npm publish ./dist/wrs-client-*.tgz --access public --tag "$TAG"
+
+  publish-pypi:
+    if: vars.PUBLISH_PYPI == 'true'
+    needs: publish-github
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    environment: pypi
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          name: release
+          path: dist
+      - name: Verify the checksums
+        working-directory: dist
+        run: sha256sum --check SHA256SUMS
+      - name: Select the wheels
+        run: mkdir wheels && mv dist/*.whl wheels
+      - uses: pypa/gh-action-pypi-publish@release/v1
+        with:
+          packages-dir: wheels
+          # A failed run may have uploaded some of them.
+          skip-existing: true

@@ -1,11 +1,13 @@
 """Every job of the workflows, and every stage of the Dockerfile, sets up the toolchains that its commands use.
 
 A runner has its own Python, Node.js, Rust and Go, which are older than the project requires. actionlint does not notice their use.
+The last tests check how a release is published.
 """
 
 import functools
 import json
 import re
+import runpy
 import tomllib
 from collections.abc import Iterator
 from typing import Any
@@ -115,3 +117,31 @@ def test_each_stage_of_the_dockerfile_has_the_toolchain_that_it_uses() -> None:
             assert stage.startswith(f"docker.io/library/{images[name]}:{VERSIONS[name]}-"), name
             used.add(name)
     assert "rust" in used
+
+
+RELEASE = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text())
+
+
+def test_each_destination_has_its_own_job_and_no_stored_token() -> None:
+    assert "secrets." not in str(RELEASE)
+    assert RELEASE["permissions"] == {"contents": "read"}
+    destinations = {
+        "publish-github": ("gh release create", "contents"),
+        "publish-image": ("buildah manifest push", "packages"),
+        "publish-npm": ("npm publish", "id-token"),
+        "publish-pypi": ("pypi-publish", "id-token"),
+    }
+    for name, job in RELEASE["jobs"].items():
+        assert [other for other, (command, _) in destinations.items() if command in str(job)] == ([name] if name in destinations else [])
+        assert job.get("permissions") == ({destinations[name][1]: "write"} if name in destinations else None)
+
+
+@pytest.mark.parametrize("registry", ["image", "npm", "pypi"])
+def test_a_registry_waits_for_the_release_of_a_tag_and_for_no_other_registry(registry: str) -> None:
+    assert RELEASE["jobs"]["publish-github"]["if"] == "github.event_name == 'push'"
+    assert re.findall(r"publish-\w+", str(RELEASE["jobs"][f"publish-{registry}"]["needs"])) == ["publish-github"]
+
+
+def test_the_notices_cover_every_released_platform() -> None:
+    released = {row["target"] for row in RELEASE["jobs"]["server"]["strategy"]["matrix"]["include"]}
+    assert set(runpy.run_path(str(ROOT / "scripts/notices"))["TARGETS"]) == released
