@@ -397,6 +397,30 @@ pub enum Mutant {
     NeverVisitsOlderQueues,
     /// The rules of format 8 apply before the log says so.
     UsesFormat8Early,
+    /// The same for format 9.
+    UsesFormat9Early,
+    /// A replacement takes the place of a task that waits for its retry.
+    ReplacesStartedTasks,
+    /// A timer deletes a task that has started.
+    TimersDeleteStartedTasks,
+    /// A task that fails is deleted if it has a successor.
+    DeletesReplacedTasksAfterFailure,
+    /// Cancelling a group deletes its leased tasks.
+    CancelsRunningTasks,
+    /// A task starts while its predecessor waits for a retry.
+    SuccessorsDoNotWait,
+    /// The successor of a dead letter never starts.
+    DeadLettersHoldSuccessors,
+    /// After the latest task is deleted, the next one does not wait for the task before it.
+    ForgetsPredecessorOfDeletedTask,
+    /// A priority lets a task pass its predecessor.
+    PrioritiesStartHeldTasks,
+    /// A task that format 8 has superseded is retried after its successor.
+    SupersededTasksRunLast,
+    /// After a short pause, the tasks that were parked return behind the others.
+    ShortPausesCostTurns,
+    /// The stored options of an evicted key stay until they expire.
+    ReceiptsOutliveKeys,
 }
 
 impl Mutant {

@@ -161,6 +161,7 @@ impl Leader {
             // The next poll sets the clock, which makes the switch.
             Request::UseFormat7 => self.format = self.format.max(FORMAT_7),
             Request::UseFormat8 => self.use_format(8, Command::UseFormat8),
+            Request::UseFormat9 => self.use_format(9, Command::UseFormat9),
             Request::Groups { ticket, channel, query } => read(ticket, channel, Query::Groups(query)),
             Request::LastRuns { ticket, schedules } => read(ticket, ChannelKey(0), Query::LastRuns(schedules)),
             Request::CancelTake { ticket, .. } => self.takes.cancel(from, ticket, &mut self.outbox),

@@ -4,7 +4,7 @@
 //! is unrelated to the task groups of a queue (`GroupRun`).
 
 use super::entry::Effect;
-use super::header::{Content, Header};
+use super::header::{Content, Header, Queue};
 use super::history::MESSAGE_CHARGE;
 use super::idempotency::KEY_CHARGE;
 use super::map::Result;
@@ -235,10 +235,13 @@ impl Header {
             record.insert(numbered, self.last());
             update.publishers.insert(update.map, update.channel, update.now.time, numbered, record)?;
         }
-        if let Some(digest) = key {
-            self.keys.insert(update, digest, self.last())?;
-        }
-        for (&digest, offset) in keys.iter().zip(first..=self.last()) {
+        let (last, evicts_receipts) = (self.last(), update.has_format_9 && self.queue_grouping().has_receipts);
+        for (digest, offset) in
+            key.map(|digest| (digest, last)).into_iter().chain(keys.iter().copied().zip(first..=last))
+        {
+            if evicts_receipts && let Some(evicted) = self.keys.next_evicted(update)? {
+                Queue::remove_receipt(update, evicted)?;
+            }
             self.keys.insert(update, digest, offset)?;
         }
         Ok(Ok(Written::Appended(update.cursor(self.last()))))

@@ -69,6 +69,8 @@ pub(crate) enum Command {
     SetClock(Option<ClockReading>),
     /// Switches the store to format 8, which includes the earlier formats.
     UseFormat8,
+    /// Switches the store to format 9, which includes the earlier formats.
+    UseFormat9,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

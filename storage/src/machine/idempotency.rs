@@ -120,6 +120,13 @@ impl KeyWindow {
         }
     }
 
+    /// Returns the last offset of the append whose logged key the next new one evicts.
+    pub(super) fn next_evicted(&self, update: &Update) -> Result<Option<u64>> {
+        let is_full = self.is_empty() && self.count(update) >= keys_max();
+        let oldest = is_full.then(|| update.key_log.get(update.map, update.channel, update.key_log.sequences().start));
+        Ok(oldest.transpose()?.map(|logged| logged.offset))
+    }
+
     /// Returns a lower bound for the age of any key that has been evicted early.
     ///
     /// Nothing is stored for that, because a replay must produce the same rows in every version. Only a full window evicts a key early, and it stays

@@ -77,6 +77,7 @@ pub(super) enum Table {
     Ranks = 23,
     LatestTasks = 24,
     Receipts = 25,
+    Successors = 26,
     FeedPositions = 32,
     FeedLag = 33,
 }

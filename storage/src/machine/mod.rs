@@ -18,8 +18,9 @@
 //! | 6 | `Command::UseFormat6` | The record of a finished task replaces older ones even if the records exceed their room. An append of tasks with differing delays needs this format, but writes the same rows as single appends. |
 //! | 7 | `Command::SetClock`, or the first operation that needs it | Delays and pauses on the wall clock, unordered queues, the sizes of groups, and stored schedules |
 //! | 8 | `Command::UseFormat8`, or the first operation that needs it | The census of groups, their pauses and their limit in bytes, priorities, superseded tasks, the turns of owners, the receipts of repeats, and the quotas of schedules |
+//! | 9 | `Command::UseFormat9` | A task that has started outlives a replacement and the cancellation of its group. A group keeps its turns after a short pause, and a receipt is evicted with its key. |
 //!
-//! A format extends an existing row only by optional last fields. Shards request format 6, and formats 7 and 8 once they are needed.
+//! A format extends an existing row only by optional last fields. Shards request format 6, and the later formats once they are needed.
 //! The rules of the earlier formats remain, because replicas replay a log from different checkpoints and must reach identical rows.
 //!
 //! *Log time* is the replicated clock in the entries. A *generation* ends with each recovery of the store, which ends all leases.
@@ -62,6 +63,7 @@
 //! | 5, channel, 23, digest, rank | offset: see `queue::priorities` | |
 //! | 5, channel, 24, digest, identity | `queue::successors::Latest` | |
 //! | 5, channel, 25, offset | `queue::receipts::ReceiptRow` | |
+//! | 5, channel, 26, offset | `queue::successors::Links` | |
 //! | 5, feed, 32, channel | `feeds::Position`: a source with waiting messages | its name |
 //! | 5, feed, 33 | the number of waiting messages | |
 //! | 7, channel | its label: queues that have such dead letters | |

@@ -18,7 +18,9 @@ use super::queue::ScheduleImport;
 use super::removals::MergedRemovals;
 use super::serials::Serials;
 use super::sessions::{Admission, Outcome, Sessions};
-use super::summary::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6, FORMAT_7, FORMAT_8, FORMAT_WITH_KEY, Summary, Totals};
+use super::summary::{
+    FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6, FORMAT_7, FORMAT_8, FORMAT_9, FORMAT_WITH_KEY, Summary, Totals,
+};
 use super::task_records::{StoreUsage, TaskRecords};
 use super::timers::Timers;
 use super::update::{Update, step_rows};
@@ -187,6 +189,10 @@ impl Machine {
             Command::UseFormat6 => self.format = self.format.max(FORMAT_6),
             Command::SetClock(reading) => self.set_clock(map, reading)?,
             Command::UseFormat8 => self.use_format_8(map)?,
+            Command::UseFormat9 => {
+                self.use_format_8(map)?;
+                self.format = FORMAT_9;
+            }
         }
         Ok(())
     }
@@ -360,6 +366,7 @@ impl Machine {
                 has_format_5: self.format >= FORMAT_5,
                 has_format_6: self.format >= FORMAT_6,
                 has_format_8: self.format >= FORMAT_8,
+                has_format_9: self.format >= FORMAT_9,
                 publishers: &mut self.publishers,
                 task_records: &mut self.task_records,
                 usage: StoreUsage { bytes: self.totals.bytes, bytes_max: self.bytes_max },

@@ -18,6 +18,7 @@ pub(super) const FORMAT_5: u32 = 5;
 pub(super) const FORMAT_6: u32 = 6;
 pub(crate) const FORMAT_7: u32 = 7;
 pub(super) const FORMAT_8: u32 = 8;
+pub(super) const FORMAT_9: u32 = 9;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Totals {
@@ -64,9 +65,9 @@ pub(crate) fn check_format(key: &[u8], value: &[u8]) -> Result<()> {
         return Ok(());
     }
     match rows::decode::<u32>(key, value)? {
-        (..=FORMAT_8, _) => Ok(()),
+        (..=FORMAT_9, _) => Ok(()),
         (format, _) => {
-            Err(StoreError::Newer(format!("it has format {format}, and this version reads up to {FORMAT_8}")))
+            Err(StoreError::Newer(format!("it has format {format}, and this version reads up to {FORMAT_9}")))
         }
     }
 }
@@ -83,7 +84,7 @@ impl Summary {
         check_format(key, value)?;
         let (Stored { summary, newer_format }, _) = rows::decode(key, value)?;
         let format = newer_format.unwrap_or(summary.format);
-        if !(FORMAT_WITHOUT_KEY..=FORMAT_8).contains(&format) {
+        if !(FORMAT_WITHOUT_KEY..=FORMAT_9).contains(&format) {
             return Err(rows::damaged(key, "names no format"));
         }
         Ok(Summary { format, ..summary })

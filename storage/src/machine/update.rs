@@ -36,6 +36,7 @@ pub(super) struct Update<'a> {
     pub(super) has_format_5: bool,
     pub(super) has_format_6: bool,
     pub(super) has_format_8: bool,
+    pub(super) has_format_9: bool,
     pub(super) publishers: &'a mut Publishers,
     pub(super) task_records: &'a mut TaskRecords,
     /// The store's usage before this change.

@@ -64,6 +64,21 @@ impl Append {
     pub fn options(&self) -> &AppendOptions {
         self.options.as_deref().unwrap_or(const { &AppendOptions::NONE })
     }
+
+    /// Whether it has an idempotency key other than a numbered one.
+    pub fn has_own_key(&self) -> bool {
+        let AppendOptions { keys, strict, .. } = self.options();
+        !keys.is_empty() || self.key.is_some() && strict.as_ref().is_none_or(|strict| strict.numbered.is_none())
+    }
+
+    /// Whether a client has added one of its tasks with `replace`.
+    pub(super) fn replaces(&self) -> bool {
+        match self.options() {
+            AppendOptions { run: Some(_), .. } | AppendOptions { terms: TaskTerms::None, .. } => false,
+            AppendOptions { terms: TaskTerms::Shared(terms), .. } => terms.identity.is_some(),
+            AppendOptions { terms: TaskTerms::Each(terms), .. } => terms.iter().any(|terms| terms.identity.is_some()),
+        }
+    }
 }
 
 /// Everything that a plain append lacks. A new field must also get a layout in `encoding/append.rs`, which the compiler enforces.

@@ -185,6 +185,8 @@ pub enum Request {
         channel: ChannelKey,
         query: GroupQuery,
     },
+    /// The partition switches to storage format 9, unless it has it. Every node must support protocol version 15.
+    UseFormat9,
 }
 
 impl Request {
@@ -280,8 +282,8 @@ pub enum Operation {
     Schedule(Box<ScheduleChange>),
     /// Copies a part of a history from memory. It writes only rows of format 3.
     Import(Box<Import>),
-    /// Does one step of deleting the waiting tasks that a group had at the first step, or at `as_of`. Its leased tasks end with their
-    /// current attempt, and its dead letters stay. It continues like `CancelAll`. This and the operations below need storage format 8.
+    /// Does one step of deleting the waiting tasks that a group had at the first step, or at `as_of`. Its leased tasks and its dead
+    /// letters stay. It continues like `CancelAll`. This and the operations below need storage format 8.
     CancelWholeGroup {
         group: String,
         as_of: Option<AsOf>,

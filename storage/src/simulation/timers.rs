@@ -1,5 +1,5 @@
 //! Timers, pauses, groups and stored schedules under the faults of [`random`], a restore, and one node whose clock steps. Ordered queues
-//! start with delays from before format 7. Most runs then switch to format 8, and some also prioritize, pause and cancel groups.
+//! start with delays from before format 7. Most runs then switch to format 9, and some also prioritize, pause and cancel groups.
 //!
 //! The checks use the simulation's own time, which no node sees.
 
@@ -73,6 +73,9 @@ struct Run {
     client: Client,
     is_unordered: bool,
     has_format_7: bool,
+    has_format_9: bool,
+    /// The newest task of [`TIMER`] that has started.
+    newest_timer: usize,
     controls_groups: bool,
     /// The index of a task is its frame.
     tasks: Vec<Added>,
@@ -224,14 +227,19 @@ impl Run {
         }
     }
 
-    fn on_lease(&mut self, Task { lease, frame, .. }: Task) {
+    fn on_lease(&mut self, Task { lease, frame, attempt, .. }: Task) {
         let (id, now) = (usize::from_le_bytes(frame.0[..].try_into().unwrap()), self.world.now);
         let task = &mut self.tasks[id];
         assert!(task.bounds.have_passed(&self.world), "task {id} starts at {now}, before {:?}", task.bounds);
         assert!(self.pause.have_passed(&self.world), "task {id} starts at {now}, during {:?}", self.pause);
         let pause = task.group.and_then(|group| self.group_pauses.get(group));
         assert!(pause.is_none_or(|pause| pause.have_passed(&self.world)), "task {id} starts during {pause:?}");
-        assert!(!task.is_cancelled, "task {id} starts after its cancellation");
+        // Permitted by docs/groups.md#see-pause-or-cancel-a-group: `cancel_group` leaves the running tasks alone.
+        let may_have_run = attempt > 1 || task.leased_at.is_some();
+        assert!(!task.is_cancelled || may_have_run, "task {id} starts after its cancellation");
+        if task.group == TIMER && self.has_format_9 {
+            assert!(std::mem::replace(&mut self.newest_timer, id) <= id, "task {id} runs after its successor");
+        }
         (task.bounds.lease_end, task.leased_at) = (self.earliest_start + LEASE_MS, Some(now));
         self.leases.insert(lease, id);
         self.held.insert(lease, task.bounds.lease_end);
@@ -349,14 +357,15 @@ impl Run {
             while let Some((lease, _)) = run.held.pop_first() {
                 run.end_lease(Operation::Ack(lease));
             }
-            let has_ended = |task: &Added| !task.is_stored || task.is_cancelled || task.group == TIMER;
+            let may_be_replaced = |task: &Added| task.group == TIMER && !(run.has_format_9 && task.leased_at.is_some());
+            let has_ended = |task: &Added| !task.is_stored || task.is_cancelled || may_be_replaced(task);
             run.client.pending_writes() == 0 && run.tasks.iter().all(has_ended)
         });
     }
 
     fn upgrade(&mut self, format: Request) {
         self.confirm();
-        self.has_format_7 = true;
+        (self.has_format_7, self.has_format_9) = (true, format == Request::UseFormat9);
         self.client.use_format(format);
         self.client.write(QUEUE, Operation::Configure { revision: 1, settings: self.settings() });
         self.confirm();
@@ -478,6 +487,8 @@ pub(super) fn run(seed: u64) {
         client: Client::default(),
         is_unordered: seed.is_multiple_of(2),
         has_format_7: false,
+        has_format_9: false,
+        newest_timer: 0,
         controls_groups: false,
         tasks: Vec::new(),
         pause: Bounds::default(),
@@ -498,7 +509,11 @@ pub(super) fn run(seed: u64) {
         run.act_through_faults(1);
         (1..9).for_each(|seconds| _ = run.add(None, Wait::For(seconds * 1_000)));
     }
-    run.upgrade(if seed % 8 < 2 { Request::UseFormat7 } else { Request::UseFormat8 });
+    run.upgrade(match seed % 8 {
+        0 | 1 => Request::UseFormat7,
+        6 => Request::UseFormat8,
+        _ => Request::UseFormat9,
+    });
     run.controls_groups = (2..6).contains(&(seed % 8));
     run.act_through_faults(6);
     run.restore(3_000, false);

@@ -81,7 +81,7 @@ impl Queue {
         }
     }
 
-    /// Does one step of deleting the waiting tasks of a group, and of marking its leased ones so that they do not start again.
+    /// Does one step of deleting the waiting tasks of a group. Format 8 also marks the leased ones, so that they do not start again.
     pub(in crate::machine) fn cancel_whole_group(
         &mut self,
         update: &mut Update,
@@ -106,6 +106,7 @@ impl Queue {
             match state.position {
                 // It may have been counted as a dead letter, and those stay.
                 _ if as_of.is_some_and(|as_of| is_dead || state.terms.retried_at > Some(as_of.sequence)) => Ok(false),
+                Position::Leased { .. } if update.has_format_9 => Ok(false),
                 Position::Leased { .. } => {
                     state.terms.is_cancelled = true;
                     state.put(update, offset).map(|()| false)

@@ -1,4 +1,4 @@
-//! Task groups in an ordered work queue. At most `group_limit` tasks of a group are *active* (ready, delayed, parked or leased)
+//! Task groups in an ordered work queue. At most `group_limit` tasks of a group are *active* (ready, delayed, parked, held or leased)
 //! at a time. The others are *blocked*, and become active in order.
 //!
 //! A group has a row with the number of its active tasks. Its other tasks are in the blocked index, which no lease reads. A group

@@ -5,6 +5,7 @@ use super::census::GroupTotals;
 use super::errors::{ErrorRoom, ErrorRow};
 use super::groups::group_charge;
 use super::rows::{End, GroupId, IndexRow, LeaseStart, Position, TaskState, body_key, read_bodies, state_key};
+use super::successors::restore_superseded;
 use crate::machine::clock::{Moment, after};
 use crate::machine::failure_streak::FailureStreak;
 use crate::machine::header::Queue;
@@ -340,6 +341,22 @@ impl Queue {
         let position = position(self, update, &mut state)?;
         self.end_lease(update, lease.task.offset, state, position)?;
         Ok(Ok(Written::Done))
+    }
+
+    /// Moves a task whose lease has ended without an ack to `to`.
+    fn end_lease(&mut self, update: &mut Update, offset: u64, mut state: TaskState, to: Position) -> Result<()> {
+        if update.has_format_9 {
+            restore_superseded(update, offset, &state)?;
+        } else if let Some(end) = self.end_instead(update, offset, &state, to)? {
+            return self.delete(update, offset, state, end);
+        }
+        if matches!(to, Position::Dead { .. }) && update.has_format_8 {
+            self.leave_successors(update, offset, &state)?;
+            state.terms.was_dead |= state.terms.identity.take().is_some();
+            self.sequence += 1;
+            state.extra.entered_at = self.sequence;
+        }
+        self.relink(update, offset, state, to)
     }
 
     fn count_failure(&mut self, update: &Update, state: &mut TaskState) {

@@ -21,6 +21,7 @@ mod reports;
 mod rows;
 mod schedules;
 mod successors;
+mod superseded;
 mod unordered;
 mod waiting;
 

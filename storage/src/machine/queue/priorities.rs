@@ -43,7 +43,7 @@ impl Queue {
     fn can_rank(&self, state: &TaskState) -> bool {
         match state.position {
             Position::Ready { .. } => self.sharing.is_unordered || state.extra.group.is_none(),
-            Position::Blocked { .. } => self.sharing.is_unordered,
+            Position::Blocked { .. } => self.sharing.is_unordered && !state.position.is_held(),
             _ => false,
         }
     }

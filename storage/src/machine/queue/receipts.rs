@@ -1,9 +1,10 @@
 //! Remembers the options of the tasks that have an idempotency key, from storage format 8 on. The receipt of a repeat can then state what
-//! was stored, even if the task has finished. A task without such options has no row.
+//! was stored, even if the task has finished. A task without such options has no row. A row expires with its key, and from
+//! format 9 on it is also evicted with it.
 
 use serde::{Deserialize, Serialize};
 
-use super::rows::GroupId;
+use super::rows::{GroupId, scan_head};
 use super::waiting::TaskParts;
 use crate::machine::clock::after;
 use crate::machine::header::Queue;
@@ -54,6 +55,17 @@ impl Queue {
         update.charged += RECEIPT_CHARGE;
         update.wake_at(expires + COLLECTION_DELAY_MS);
         update.put(&update.key(Table::Receipts).with(offset), &ReceiptRow { terms, expires })
+    }
+
+    /// Removes the row of a task whose key is being evicted, if it has one.
+    pub(in crate::machine) fn remove_receipt(update: &mut Update, offset: u64) -> Result<()> {
+        let table = update.key(Table::Receipts);
+        let key = table.clone().with(offset);
+        if update.map.get(&key)?.is_some() {
+            update.refund(RECEIPT_CHARGE);
+            update.map.remove(&key)?;
+        }
+        scan_head(update, offset, || table)
     }
 
     /// Returns the terms of a task whose key is still valid, unless it is from before format 8. `group` is that of the repeat.

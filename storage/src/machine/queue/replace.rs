@@ -1,7 +1,8 @@
 //! Debouncing in a work queue: a new task replaces the last one of its group, if that one has never been leased and has the same *identity*
-//! (a digest of the task's name and user). A *timer*, which is a task with a due time of its own, also replaces one that waits again after
-//! a lease. From format 8 on, so does any task but a schedule's run. In an unordered queue, the old task then need not be the last one.
-//! `successors` handles the tasks that cannot be replaced in place.
+//! (a digest of the task's name and user). In an unordered queue, the old task need not be the last one. A *timer* is a task with a due
+//! time of its own. `successors` handles the tasks that cannot be replaced.
+//!
+//! Before format 9, a timer also replaces a task that waits again after a lease. In format 8, so does any task but a schedule's run.
 
 use super::groups::Replaceable;
 use super::rows::{End, GroupId, Position, TaskState, state_key};
@@ -58,7 +59,9 @@ impl Queue {
         };
         let Some(task) = task else { return Ok(None) };
         let is_waiting = |state: TaskState| !matches!(state.position, Position::Leased { .. } | Position::Dead { .. });
-        let replaces_retry = |old: TaskState| wait.until().is_some() || parts.supersedes(update) && !old.terms.was_dead;
+        let replaces_retry = |old: TaskState| {
+            !update.has_format_9 && (wait.until().is_some() || parts.supersedes(update) && !old.terms.was_dead)
+        };
         match rows::get::<TaskState>(update.map, &state_key(update.channel, task.offset))? {
             Some(state) if state.leases == 0 || replaces_retry(state) && is_waiting(state) => {
                 Ok(Some(Replaced { group, task, state }))
@@ -68,10 +71,27 @@ impl Queue {
         }
     }
 
+    /// Makes a new task that takes no other's place wait for the latest one with its identity. A timer first deletes that task, unless
+    /// it has started.
+    pub(super) fn succeed(
+        &mut self,
+        update: &mut Update,
+        identified: (GroupId, u128),
+        (offset, new): (u64, &TaskState),
+        wait: Wait,
+    ) -> Result<()> {
+        if wait.until().is_some()
+            && let Some((latest, old)) = self.latest_task(update, identified, new)?.filter(|(_, old)| old.leases == 0)
+        {
+            self.delete(update, latest, old, End::Replaced)?;
+        }
+        self.follow_latest(update, identified, (offset, new))
+    }
+
     /// Deletes `old`, and returns the position of the task `new`, which has `offset` and is due at `due`.
     ///
-    /// A timer keeps its own due time. Any other task gets the earlier of the two, so continuous replacements cannot postpone it. If
-    /// the old task has started, such a task inherits its attempts and its backoff instead.
+    /// A timer keeps its own due time. Any other task gets the earlier of the two, so continuous replacements cannot postpone it. In
+    /// format 8, such a task instead inherits the attempts and the backoff of a task that has started.
     pub(super) fn replace(
         &mut self,
         update: &mut Update,
@@ -81,8 +101,10 @@ impl Queue {
     ) -> Result<Position> {
         self.remove_rows(update, old.task.offset, old.state, End::Replaced)?;
         let is_timer = wait.until().is_some();
-        let inherits = !is_timer && old.state.has_started();
-        if inherits {
+        let inherits = !update.has_format_9 && !is_timer && old.state.has_started();
+        if update.has_format_9 {
+            self.follow_latest(update, (old.group, old.task.identity), (offset, new))?;
+        } else if inherits {
             new.inherit(&old.state);
         }
         if update.has_format_8 {
@@ -93,7 +115,7 @@ impl Queue {
         let is_demoted = new.terms.priority < 0 && old.state.terms.priority >= 0;
         let position = match old.state.position {
             Position::Blocked { group, sequence, due: old_due }
-                if !self.sharing.is_unordered && !old.state.position.is_parked() =>
+                if !self.sharing.is_unordered && !old.state.position.is_active() =>
             {
                 Position::Blocked { group, sequence, due: if wins(old_due) { due } else { old_due } }
             }

@@ -29,6 +29,8 @@ const HEAD_SCAN_ROWS: usize = 256;
 pub(super) const EXCLUSIVE: u64 = 1 << 63;
 /// Set in the sequence number of a task that is blocked only by its group's pause. See `group_pauses`.
 pub(super) const PARKED: u64 = 1 << 62;
+/// Both bits are set in the sequence number of a task that waits for its predecessor. See `successors`.
+pub(super) const HELD: u64 = EXCLUSIVE | PARKED;
 
 /// A marker in place of `Body::size`, which is always smaller. It says that the record continues with a [`LongBody`].
 const LONG_FORM: u32 = u32::MAX;
@@ -114,13 +116,13 @@ pub(super) struct StartTerms {
     pub(super) first_offset: Option<u64>,
     /// Whether it takes its turns in the group of [`Membership::owner`].
     pub(super) shares_owners_turn: bool,
-    /// Present if a newer task can supersede it. See `successors`.
+    /// Present if it was added with `replace`, unless it is the run of a schedule. See `successors`.
     pub(super) identity: Option<u64>,
-    /// Whether it has the attempts and the backoff of a task that it has replaced.
+    /// Whether it has the attempts and the backoff of a task that it has replaced. See `superseded`.
     pub(super) has_inherited: bool,
     /// Whether it has lost its identity by becoming a dead letter.
     pub(super) was_dead: bool,
-    /// Whether its group was cancelled during its current lease.
+    /// Whether its group was cancelled during its current lease. See `superseded`.
     pub(super) is_cancelled: bool,
     /// The queue's sequence number at which a task with a group was last retried as a dead letter.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "rows::trailing")]
@@ -300,13 +302,17 @@ pub(super) enum Position {
 }
 
 impl Position {
-    /// Whether the task takes up one of its group's places.
+    /// Whether the task takes up one of the places of an ordered group.
     pub(super) fn is_active(self) -> bool {
-        matches!(self, Position::Ready { .. } | Position::Delayed { .. } | Position::Leased { .. }) || self.is_parked()
+        !matches!(self, Position::Blocked { .. } | Position::Dead { .. }) || self.is_parked() || self.is_held()
     }
 
     pub(super) fn is_parked(self) -> bool {
-        matches!(self, Position::Blocked { sequence, .. } if sequence & PARKED != 0)
+        matches!(self, Position::Blocked { sequence, .. } if sequence & HELD == PARKED)
+    }
+
+    pub(super) fn is_held(self) -> bool {
+        matches!(self, Position::Blocked { sequence, .. } if sequence & HELD == HELD)
     }
 
     fn table(self) -> Table {
@@ -465,7 +471,10 @@ impl Queue {
     ) -> Result<Position> {
         // An unordered queue has done this when it chose the position, because the group's row counts its parked tasks.
         if matches!(state.position, Position::Ready { .. }) && !self.sharing.is_unordered {
-            state.position = self.parking_place(update, &state)?.unwrap_or(state.position);
+            state.position = match self.holding_place(update, offset, &state)? {
+                Some(held) => held,
+                None => self.parking_place(update, &state)?.unwrap_or(state.position),
+            };
         }
         self.add_rank(update, offset, &mut state)?;
         let is_ready = matches!(state.position, Position::Ready { .. });
@@ -580,7 +589,7 @@ impl Queue {
         self.unlink_with_state(update, offset, &state)?;
         self.uncount(update, offset, &state)?;
         self.remove_from_census(update, offset, &state)?;
-        state.unset_latest(update, offset)?;
+        self.leave_successors(update, offset, &state)?;
         self.remove_error(update, offset, &mut state)?;
         update.map.remove(&state_key(update.channel, offset))?;
         update.map.remove(&body_key(update.channel, offset))?;

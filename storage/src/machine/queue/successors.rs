@@ -1,28 +1,65 @@
-//! Ends the tasks that were replaced or cancelled while they ran, from storage format 8 on.
+//! Runs the tasks of one group and identity of `replace` in the order of their arrival, from storage format 9 on.
 //!
-//! Each group has a row for each identity, which names its *latest* task. Any other task with that identity is *superseded*: it may finish
-//! its attempt, but is not retried. The latest task is its *successor*. Unless that is a timer, it inherits the attempts and the backoff.
+//! Each identity has a row that names its *latest* task. A new task that cannot replace that one becomes its *successor*. Both then have a
+//! row of [`Links`], so the tasks of an identity form a list, which usually has one or two of them. A task that is due while it has a
+//! predecessor is *held*: it is in the blocked index, which no lease reads.
 //!
-//! The runs of schedules have no such row, and neither has a task that has been a dead letter.
+//! A task leaves the list when it is deleted or becomes a dead letter. The runs of schedules are in no list.
 
 use serde::{Deserialize, Serialize};
 
-use super::rows::{End, GroupId, Position, TaskState, state_key};
+use super::rows::{GroupId, HELD, Position, Stored, TaskState, state_key};
 use crate::machine::header::Queue;
 use crate::machine::keys::{Key, Table};
 use crate::machine::map::Result;
 use crate::machine::rows;
 use crate::machine::update::Update;
-use crate::machine::wall_clock::Due;
 
 #[derive(Serialize, Deserialize)]
-struct Latest {
-    offset: u64,
-    is_timer: bool,
+pub(super) struct Latest {
+    pub(super) offset: u64,
+    /// Only `superseded` reads it.
+    pub(super) is_timer: bool,
+}
+
+/// The offsets of a task's neighbours. A task without any has no row.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+struct Links {
+    predecessor: Option<u64>,
+    successor: Option<u64>,
+}
+
+impl Links {
+    fn read(update: &Update, offset: u64) -> Result<Self> {
+        Ok(rows::get(update.map, &update.key(Table::Successors).with(offset))?.unwrap_or_default())
+    }
+
+    /// Changes the links of a task, and returns the old ones.
+    fn change(update: &mut Update, offset: u64, change: impl FnOnce(&mut Links)) -> Result<Self> {
+        let (key, old) = (update.key(Table::Successors).with(offset), Links::read(update, offset)?);
+        let mut new = old;
+        change(&mut new);
+        match new {
+            _ if new == old => {}
+            Links { predecessor: None, successor: None } => update.map.remove(&key)?,
+            _ => update.put(&key, &new)?,
+        }
+        Ok(old)
+    }
+
+    fn connect(update: &mut Update, predecessor: Option<u64>, successor: Option<u64>) -> Result<()> {
+        if let Some(offset) = predecessor {
+            Links::change(update, offset, |links| links.successor = successor)?;
+        }
+        if let Some(offset) = successor {
+            Links::change(update, offset, |links| links.predecessor = predecessor)?;
+        }
+        Ok(())
+    }
 }
 
 /// Returns the key of the row that names the latest task of this one's group and identity.
-fn latest_key(update: &Update, state: &TaskState) -> Option<Key> {
+pub(super) fn latest_key(update: &Update, state: &TaskState) -> Option<Key> {
     let (identity, group) = state.terms.identity.zip(state.extra.group)?;
     Some(group.key(update, Table::LatestTasks).with(identity))
 }
@@ -38,51 +75,36 @@ pub(super) fn short_identity(identity: u128) -> u64 {
     (identity >> u64::BITS) as u64 ^ identity as u64
 }
 
-fn later(update: &Update, first: Due, second: Due) -> Due {
-    std::cmp::max_by_key(first, second, |due| update.wall_clock.order(*due))
-}
-
-/// Makes a new task the latest of its identity, if it has one.
+/// Makes a task the latest of its identity, if it has one.
 pub(super) fn set_latest(update: &mut Update, offset: u64, state: &TaskState, is_timer: bool) -> Result<()> {
     latest_key(update, state).map_or(Ok(()), |key| update.put(&key, &Latest { offset, is_timer }))
 }
 
-impl TaskState {
-    /// Removes the row that names the task as the latest, if it is that.
-    #[inline]
-    pub(super) fn unset_latest(&self, update: &mut Update, offset: u64) -> Result<()> {
-        match latest_key(update, self) {
-            Some(key) if rows::get::<Latest>(update.map, &key)?.is_some_and(|latest| latest.offset == offset) => {
-                update.map.remove(&key)
-            }
-            _ => Ok(()),
-        }
+/// Puts a task that format 8 has superseded at the start of its list, so that its retry precedes the newer tasks.
+pub(super) fn restore_superseded(update: &mut Update, offset: u64, state: &TaskState) -> Result<()> {
+    let Some(key) = latest_key(update, state) else { return Ok(()) };
+    let Some(Latest { offset: mut first, .. }) = rows::get(update.map, &key)? else {
+        return set_latest(update, offset, state, false);
+    };
+    if first == offset || Links::read(update, offset)? != Links::default() {
+        return Ok(());
     }
-
-    /// Whether the task has been leased, or has replaced one that has.
-    pub(super) fn has_started(&self) -> bool {
-        self.leases > 0 || self.terms.has_inherited
+    while let Some(predecessor) = Links::read(update, first)?.predecessor {
+        first = predecessor;
     }
-
-    pub(super) fn inherit(&mut self, old: &TaskState) {
-        self.attempts = self.attempts.max(old.attempts);
-        self.failed_at = old.failed_at;
-        self.terms.has_inherited = true;
-    }
+    Links::connect(update, Some(offset), Some(first))
 }
 
 impl Queue {
-    /// Supersedes the latest task with the identity of `new`, which does not take its place. If that task waits for a retry, or if it waits
-    /// and `new` is a timer, it is deleted. Returns when the new task is due.
-    pub(super) fn supersede(
-        &mut self,
-        update: &mut Update,
+    /// Returns the latest task with the identity of `new`, unless it has been a dead letter.
+    pub(super) fn latest_task(
+        &self,
+        update: &Update,
         (group, identity): (GroupId, u128),
-        new: &mut TaskState,
-        (is_timer, due): (bool, Due),
-    ) -> Result<Due> {
+        new: &TaskState,
+    ) -> Result<Option<Stored>> {
         if new.terms.identity.is_none() {
-            return Ok(due);
+            return Ok(None);
         }
         let latest = match find_latest(update, group, identity)? {
             Some(offset) => Some(offset),
@@ -92,81 +114,62 @@ impl Queue {
                 .map(|task| task.offset)
                 .filter(|offset| *offset < self.grouping.first_offset),
         };
-        let Some(offset) = latest else { return Ok(due) };
-        let Some(mut old) = rows::get::<TaskState>(update.map, &state_key(update.channel, offset))? else {
-            return Ok(due);
-        };
-        let backoff = match old.position {
-            _ if old.terms.was_dead => return Ok(due),
-            // Its successor joins the end of an ordered group, so continuous edits would keep the work from ever running.
-            _ if old.leases == 0 && !is_timer => return Ok(due),
-            Position::Dead { .. } => return Ok(due),
-            Position::Leased { .. } => {
-                old.terms.identity = new.terms.identity;
-                return old.put(update, offset).map(|()| due);
-            }
-            Position::Delayed { due, .. } | Position::Blocked { due, .. } => due,
-            Position::Ready { .. } => due,
-        };
-        self.delete(update, offset, old, End::Replaced)?;
-        if is_timer {
-            return Ok(due);
-        }
-        new.inherit(&old);
-        Ok(later(update, due, backoff))
+        let Some(offset) = latest else { return Ok(None) };
+        let state = rows::get::<TaskState>(update.map, &state_key(update.channel, offset))?;
+        let is_alive = |state: &TaskState| !state.terms.was_dead && !matches!(state.position, Position::Dead { .. });
+        Ok(state.filter(is_alive).map(|state| (offset, state)))
     }
 
-    /// Moves a task whose lease has ended without an ack to `to`, or deletes it if it must not start again.
-    pub(super) fn end_lease(
-        &mut self,
+    /// Makes a new task the successor of the latest one with its identity, if there is one.
+    pub(super) fn follow_latest(
+        &self,
         update: &mut Update,
-        offset: u64,
-        mut state: TaskState,
-        to: Position,
+        identified: (GroupId, u128),
+        (offset, new): (u64, &TaskState),
     ) -> Result<()> {
-        if state.terms.is_cancelled {
-            return self.delete(update, offset, state, End::Cancelled);
+        let Some((latest, mut old)) = self.latest_task(update, identified, new)? else { return Ok(()) };
+        if old.terms.identity.is_none() {
+            old.terms.identity = new.terms.identity;
+            old.put(update, latest)?;
         }
-        let is_dead = matches!(to, Position::Dead { .. });
-        if let Some(key) = latest_key(update, &state) {
-            match rows::get::<Latest>(update.map, &key)? {
-                Some(latest) if latest.offset == offset => {}
-                // Otherwise continuous edits would keep a task that always fails from ever becoming a dead letter.
-                Some(Latest { is_timer: false, .. }) if is_dead => {}
-                latest => {
-                    if let Some(successor) = latest.filter(|latest| !latest.is_timer) {
-                        self.bequeath(update, &state, to, successor.offset)?;
-                    }
-                    return self.delete(update, offset, state, End::Replaced);
-                }
-            }
-        }
-        if is_dead && update.has_format_8 {
-            state.unset_latest(update, offset)?;
-            state.terms.was_dead |= state.terms.identity.take().is_some();
-            self.sequence += 1;
-            state.extra.entered_at = self.sequence;
-        }
-        self.relink(update, offset, state, to)
+        Links::connect(update, Some(latest), Some(offset))
     }
 
-    /// Gives the task at `offset` the attempts of `old`, and makes it wait at least as long as `old` would have at `retry`.
-    fn bequeath(&mut self, update: &mut Update, old: &TaskState, retry: Position, offset: u64) -> Result<()> {
-        let mut state: TaskState = rows::require(update.map, &state_key(update.channel, offset))?;
-        update.spend(1);
-        if let Position::Leased { .. } = state.position {
-            state.attempts = state.attempts.max(old.attempts.saturating_add(1));
-            return state.put(update, offset);
-        }
-        state.inherit(old);
-        let Position::Delayed { due: backoff, .. } = retry else { return state.put(update, offset) };
-        let to = match state.position {
-            Position::Blocked { group, sequence, due } if !self.sharing.is_unordered && !state.position.is_parked() => {
-                Position::Blocked { group, sequence, due: later(update, due, backoff) }
+    /// Returns where a task that would be ready goes instead, if it has a predecessor.
+    #[inline]
+    pub(super) fn holding_place(
+        &mut self,
+        update: &Update,
+        offset: u64,
+        state: &TaskState,
+    ) -> Result<Option<Position>> {
+        let has_list = update.has_format_9 && state.terms.identity.is_some();
+        let Some(group) = state.extra.group.filter(|_| has_list) else { return Ok(None) };
+        Ok(Links::read(update, offset)?.predecessor.map(|_| {
+            self.sequence += 1;
+            Position::Blocked { group, sequence: self.sequence | HELD, due: update.due_now() }
+        }))
+    }
+
+    /// Takes a task out of its list, and lets its successor start if that was held only by it.
+    #[inline]
+    pub(super) fn leave_successors(&mut self, update: &mut Update, offset: u64, state: &TaskState) -> Result<()> {
+        let Some(key) = latest_key(update, state) else { return Ok(()) };
+        let Links { predecessor, successor } = Links::change(update, offset, |links| *links = Links::default())?;
+        Links::connect(update, predecessor, successor)?;
+        if rows::get::<Latest>(update.map, &key)?.is_some_and(|latest| latest.offset == offset) {
+            match predecessor {
+                Some(predecessor) => set_latest(update, predecessor, state, false)?,
+                None => update.map.remove(&key)?,
             }
-            Position::Delayed { due, .. } => self.waiting_position(update, later(update, due, backoff)),
-            _ => self.waiting_position(update, backoff),
-        };
-        self.relink(update, offset, state, to)
+        }
+        let (None, Some(next)) = (predecessor, successor) else { return Ok(()) };
+        let waiting: TaskState = rows::require(update.map, &state_key(update.channel, next))?;
+        if !waiting.position.is_held() {
+            return Ok(());
+        }
+        update.spend(1);
+        let ready = self.waiting_position(update, update.due_now());
+        self.relink(update, next, waiting, ready)
     }
 }

@@ -6,7 +6,9 @@
 //!
 //! A ready, parked or leased task has one of its group's `group_limit` *places*. An *exclusive* task, which was added as a replacement,
 //! also needs the group's one exclusive place. A task that is due and lacks a place is blocked. After every change, no blocked task could
-//! get one.
+//! get one. A task that is held for its predecessor (`successors`) needs no place yet, and the group's row does not count it.
+
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +37,11 @@ pub(super) struct GroupRow {
     /// [`GroupRow::write`] stores it from format 8 on.
     #[serde(skip_serializing, deserialize_with = "rows::trailing_or_default")]
     holders: Holders,
+    /// The rounds that a pause has emptied before the group's remaining ready tasks. If the pause ends before it has parked those, the
+    /// returning tasks get these rounds again. Otherwise the group would have no turn until the queue has passed them. It is stored from
+    /// format 9 on.
+    #[serde(skip_serializing, deserialize_with = "rows::trailing_or_default")]
+    vacant_rounds: Range<u64>,
 }
 
 /// The part of a group's row that format 8 has added.
@@ -58,6 +65,8 @@ impl GroupRow {
         let key = key(update.channel, group);
         if self.leased == 0 && !self.has_waiting_task() {
             update.map.remove(&key)
+        } else if !self.vacant_rounds.is_empty() && self.ready > 0 && self.holders.parked > 0 {
+            update.put(&key, &(self, Some(&self.holders), Some(&self.vacant_rounds)))
         } else if update.has_format_8 && self.holders != Holders::default() {
             update.put(&key, &(self, Some(&self.holders)))
         } else {
@@ -106,6 +115,7 @@ impl GroupRow {
             Position::Ready { .. } => Some(&mut self.ready),
             Position::Leased { .. } => Some(&mut self.leased),
             Position::Delayed { .. } => Some(&mut self.delayed),
+            Position::Blocked { .. } if position.is_held() => None,
             Position::Blocked { .. } if position.is_parked() => Some(&mut self.holders.parked),
             Position::Blocked { .. } if is_exclusive => Some(&mut self.blocked_exclusive),
             Position::Blocked { .. } => Some(&mut self.blocked_ordinary),
@@ -139,8 +149,11 @@ impl Queue {
         update: &Update,
         group: GroupId,
         row: &mut GroupRow,
-        state: &TaskState,
+        (offset, state): (u64, &TaskState),
     ) -> Result<Position> {
+        if let Some(held) = self.holding_place(update, offset, state)? {
+            return Ok(held);
+        }
         let is_exclusive = state.membership.is_exclusive;
         self.sequence += 1;
         if !self.has_place(group, row, is_exclusive) {
@@ -152,6 +165,12 @@ impl Queue {
         }
         // The current round takes no more tasks, so it ends. The upper bound gives back the turns of cancelled tasks.
         let first = self.sharing.round + 1;
+        row.vacant_rounds.start = row.vacant_rounds.start.max(first);
+        if state.position.is_parked()
+            && let Some(round) = row.vacant_rounds.next()
+        {
+            return Ok(Position::Ready { time: round, sequence: self.sequence });
+        }
         // A task with a negative priority must still follow all ready tasks of its group, as `priorities` explains.
         let follows_all = state.terms.priority < 0 && row.ready > 0;
         let round = (row.last_round + 1).clamp(first, if follows_all { u64::MAX } else { first + row.ready });
@@ -179,7 +198,7 @@ impl Queue {
             update.spend(1);
             self.unlink_with_state(update, offset, &state)?;
             row.record(state.position, is_exclusive, None);
-            let position = self.next_turn(update, group, row, &state)?;
+            let position = self.next_turn(update, group, row, (offset, &state))?;
             row.record(position, is_exclusive, Some(offset));
             self.link_moved(update, offset, state, position)?;
         }
@@ -206,11 +225,15 @@ impl Queue {
             _ if from == Some(to) => to,
             // A task that returns from a pause keeps its place.
             (Some(from), Position::Ready { .. }) if from.is_parked() && replaceable.is_none() => {
-                self.next_turn(update, group, &mut row, state)?
+                self.next_turn(update, group, &mut row, (offset, state))?
             }
             (_, Position::Ready { .. }) => {
                 self.unblock(update, group, &mut row)?;
-                self.next_turn(update, group, &mut row, state)?
+                self.next_turn(update, group, &mut row, (offset, state))?
+            }
+            (Some(Position::Ready { time: round, .. }), _) if to.is_parked() && update.has_format_9 => {
+                row.vacant_rounds = 0..row.vacant_rounds.end.max(round + 1);
+                to
             }
             (Some(Position::Ready { time: round, .. }), Position::Leased { .. }) => {
                 self.sharing.round = round;

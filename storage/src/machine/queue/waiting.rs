@@ -38,7 +38,7 @@ impl<'a> TaskParts<'a> {
         self.options.priorities.iter().copied().chain(std::iter::repeat(0))
     }
 
-    /// Whether a task with an identity keeps the older ones with that identity from being retried.
+    /// Whether a task with an identity becomes the latest one with it. See `successors`.
     pub(super) fn supersedes(self, update: &Update) -> bool {
         update.has_format_8 && self.options.run.is_none()
     }
@@ -151,7 +151,11 @@ impl Queue {
             if let Some(old) = self.find_replaced(update, group, terms, parts)? {
                 return self.replace(update, old, (offset, state), (terms.wait, due));
             }
-            due = self.supersede(update, identified, state, (terms.wait.until().is_some(), due))?;
+            if update.has_format_9 {
+                self.succeed(update, identified, (offset, state), terms.wait)?;
+            } else {
+                due = self.supersede(update, identified, state, (terms.wait.until().is_some(), due))?;
+            }
         }
         if self.sharing.is_unordered {
             let wanted = self.waiting_position(update, due);

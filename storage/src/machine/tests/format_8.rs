@@ -15,7 +15,7 @@ use crate::mutants::Mutant;
 use crate::protocol::*;
 
 /// A number of tasks that needs several steps.
-const MANY: usize = 2 * STEP_ROWS + 10;
+pub(super) const MANY: usize = 2 * STEP_ROWS + 10;
 
 pub(crate) fn with_priorities(mut operation: Operation, priorities: &[i8]) -> Operation {
     if let Operation::Append(Append { options: Some(options), .. }) = &mut operation
@@ -26,11 +26,11 @@ pub(crate) fn with_priorities(mut operation: Operation, priorities: &[i8]) -> Op
     operation
 }
 
-fn pause(group: &str, duration_ms: Option<u64>) -> Operation {
+pub(super) fn pause(group: &str, duration_ms: Option<u64>) -> Operation {
     Operation::PauseGroup { settings: QUEUE, group: group.to_owned(), duration_ms, time: EPOCH }
 }
 
-fn cancel(group: &str) -> Operation {
+pub(super) fn cancel(group: &str) -> Operation {
     Operation::CancelWholeGroup { group: group.to_owned(), as_of: None, progress: None }
 }
 
@@ -49,7 +49,7 @@ impl Store {
         self.group_list(query).groups
     }
 
-    fn group(&self, name: &str) -> GroupInfo {
+    pub(super) fn group(&self, name: &str) -> GroupInfo {
         self.groups(GroupQuery::Named(name.to_owned())).remove(0)
     }
 
@@ -57,7 +57,7 @@ impl Store {
         self.machine.activity(&self.map, CHANNEL, &QueueStats::default(), 0, self.time).unwrap().as_of.unwrap()
     }
 
-    fn add_many(&mut self, settings: Settings, group: Option<&str>, count: usize) {
+    pub(super) fn add_many(&mut self, settings: Settings, group: Option<&str>, count: usize) {
         self.add_tasks(settings, &vec![plain(group, Wait::NONE); count]).unwrap();
     }
 
@@ -65,7 +65,7 @@ impl Store {
         self.write(with_priorities(new_tasks(messages(settings, 1, 1), &[plain(group, Wait::NONE)], None), &[priority]))
     }
 
-    fn has_rows(&self, table: Table) -> bool {
+    pub(super) fn has_rows(&self, table: Table) -> bool {
         self.map.rows.keys().any(|key| key.starts_with(&Key::table(CHANNEL, table)))
     }
 }

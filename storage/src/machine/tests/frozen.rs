@@ -7,7 +7,8 @@ use super::cases::Store;
 use super::fair_groups::LISTS;
 use super::format_7::{grouped, new_tasks};
 use super::format_8::with_priorities;
-use super::{messages, nack};
+use super::{fails_with, messages, nack};
+use crate::mutants::Mutant;
 use crate::protocol::*;
 use crate::simulation::Rng;
 
@@ -72,4 +73,20 @@ fn digest_of_runs(new_store: fn() -> Store) -> String {
 fn released_formats_keep_their_rules() {
     let digests = [Store::in_format_7, Store::in_format_8].map(digest_of_runs);
     assert_eq!(digests, ["9a523ed9bfc47e43a48629cae6eb4591", "07a25ffcf889b985bb1f0bc2c8087f4e"]);
+}
+
+#[test]
+#[ignore = "needs the copy with mutants: scripts/test-long mutants"]
+fn each_mutant_of_a_released_rule_fails() {
+    use Mutant::*;
+    let mutants = [
+        RetriesSupersededTasks,
+        RetriesCancelledTasks,
+        KeepsOlderRetries,
+        SuccessorForgetsAttempts,
+        SuccessorSkipsBackoff,
+        SupersededTasksNeverDie,
+    ];
+    let survives = |mutant: &Mutant| !fails_with(*mutant, released_formats_keep_their_rules);
+    assert_eq!(Vec::from_iter(mutants.into_iter().filter(survives)), [], "survivors");
 }

@@ -10,6 +10,7 @@ mod format_5;
 mod format_6;
 pub(crate) mod format_7;
 pub(crate) mod format_8;
+mod format_9;
 mod frozen;
 mod import;
 mod model;

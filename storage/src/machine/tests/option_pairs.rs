@@ -1,4 +1,4 @@
-//! Crosses every pair of a queue's features in format 8. A random run uses both of them, and compares the machine with a small model of the
+//! Crosses every pair of a queue's features in format 9. A random run uses both of them, and compares the machine with a small model of the
 //! manual's rules after every operation. The model does not say whose turn it is, which `fair_groups` checks.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,11 +62,7 @@ struct Known {
     /// Its place in an ordered group.
     joined: u64,
     attempts: u32,
-    was_leased: bool,
-    /// Whether it was leased, or has inherited from a task that was.
     has_started: bool,
-    is_superseded: bool,
-    is_cancelled: bool,
 }
 
 #[derive(Default)]
@@ -119,7 +115,9 @@ impl Model {
         } else {
             others().filter(|other| other.joined < task.joined).count() < self.group_limit
         };
-        task.state == State::Waiting && task.due <= self.now && !self.is_paused(turn) && (has_place || turn.is_none())
+        let is_held = self.with_identity(task).any(|(_, other)| other.joined < task.joined);
+        let is_due = task.state == State::Waiting && task.due <= self.now;
+        is_due && !is_held && !self.is_paused(turn) && (has_place || turn.is_none())
     }
 
     fn bytes(&self, group: Group) -> u64 {
@@ -134,15 +132,15 @@ impl Model {
             && (count >= self.group_size || self.bytes(group) > BYTES - self.bytes(None))
     }
 
-    /// Returns the offset of the newest task with this one's group and identity, unless that has left.
-    fn latest(&self, like: &Known) -> Option<u64> {
-        let is_like = |task: &Known| task.group == like.group && task.identity == like.identity && !task.is_superseded;
-        self.tasks.iter().find(|(_, task)| like.identity.is_some() && is_like(task)).map(|(offset, _)| *offset)
+    /// Returns the tasks with this one's group and identity, the oldest first.
+    fn with_identity(&self, like: &Known) -> impl Iterator<Item = (u64, Known)> {
+        let is_like =
+            |task: &Known| like.identity.is_some() && (task.group, task.identity) == (like.group, like.identity);
+        self.tasks.iter().filter(move |(_, task)| is_like(task)).map(|(offset, task)| (*offset, *task))
     }
 
     fn add(&mut self, mut new: Known) -> Result<u64, Refusal> {
-        let latest = self.latest(&new).map(|offset| (offset, self.tasks[&offset]));
-        let waiting = latest.filter(|(_, old)| old.state == State::Waiting);
+        let waiting = self.with_identity(&new).last().filter(|(_, old)| !old.has_started);
         let in_place =
             waiting.filter(|(offset, _)| self.is_unordered || self.replaceable.get(&new.group) == Some(offset));
         if in_place.is_none() && self.is_full(new.group.or(new.owner)) {
@@ -154,19 +152,9 @@ impl Model {
 
         (self.last, self.joined) = (self.last + 1, self.joined + 1);
         new.joined = in_place.map_or(self.joined, |(_, old)| old.joined);
-        if let Some((offset, _)) = latest {
-            self.tasks.get_mut(&offset).unwrap().is_superseded = true;
-        }
-        if let Some((offset, old)) = waiting.filter(|(_, old)| in_place.is_some() || old.was_leased || new.is_timer) {
+        if let Some((offset, old)) = waiting.filter(|_| in_place.is_some() || new.is_timer) {
             self.tasks.remove(&offset);
-            if !new.is_timer {
-                (new.attempts, new.has_started) = (old.attempts, old.has_started);
-                new.due = match (in_place, old.has_started) {
-                    (Some(_), false) => old.due.min(new.due),
-                    (Some(_), true) => old.due,
-                    (None, _) => old.due.max(new.due),
-                };
-            }
+            new.due = if new.is_timer { new.due } else { old.due.min(new.due) };
         }
         if new.is_exclusive || !self.is_unordered {
             self.replaceable.insert(new.group, self.last);
@@ -177,21 +165,11 @@ impl Model {
 
     /// Ends a lease without an ack. Without `retry`, the task has failed for good.
     fn end_lease(&mut self, offset: u64, retry: Option<u64>) {
-        let mut task = self.tasks.remove(&offset).unwrap();
-        let successor = self.latest(&task).filter(|offset| task.is_superseded && !self.tasks[offset].is_timer);
-        match (retry, successor.and_then(|offset| self.tasks.get_mut(&offset))) {
-            _ if task.is_cancelled => return,
-            (_, None) if task.is_superseded => return,
-            (Some(due), Some(successor)) if successor.state == State::Waiting => {
-                (successor.attempts, successor.due) = (successor.attempts.max(task.attempts), successor.due.max(due));
-                successor.has_started = true;
-                return;
-            }
-            (Some(_), Some(running)) => return running.attempts = running.attempts.max(task.attempts + 1),
-            (Some(due), None) => (task.state, task.due) = (State::Waiting, due),
-            (None, _) => (task.state, task.identity, task.is_superseded) = (State::Dead, None, false),
+        let task = self.tasks.get_mut(&offset).unwrap();
+        match retry {
+            Some(due) => (task.state, task.due) = (State::Waiting, due),
+            None => (task.state, task.identity) = (State::Dead, None),
         }
-        self.tasks.insert(offset, task);
     }
 
     fn fail(&mut self, offset: u64, time: u64) {
@@ -258,13 +236,7 @@ impl Run {
         let identity = (group.is_some() && self.uses(Replace, 60)).then(|| *self.rng.pick(&[1, 1, 1, 2]));
         let has_priority = (group.is_none() || self.model.is_unordered) && self.uses(Priority, 40);
         let priority = if has_priority { *self.rng.pick(&[-100, -1, 1, 100]) } else { 0 };
-        // The manual leaves open whether a timer replaces a dead letter that has been retried.
-        let last = self.model.replaceable.get(&group).and_then(|offset| self.model.tasks.get(offset));
-        let wait = if last.is_some_and(|task| task.is_exclusive && task.identity.is_none()) {
-            Wait::NONE
-        } else {
-            self.wait()
-        };
+        let wait = self.wait();
         let (key, size) = (self.uses(Key, 40).then(|| self.rng.below(25).into()), 1 + self.rng.below(12));
 
         let append = Append { key, time: self.model.now, ..messages(self.settings(), 1, size as u32) };
@@ -287,10 +259,7 @@ impl Run {
             due: self.model.due(wait),
             joined: 0,
             attempts: 0,
-            was_leased: false,
             has_started: false,
-            is_superseded: false,
-            is_cancelled: false,
         });
         assert_eq!(outcome, added.map(|offset| Written::Appended(cursor(offset))));
         let terms = StoredTerms { at: wait.until(), priority, replaces: identity.is_some(), has_same_group: true };
@@ -309,10 +278,7 @@ impl Run {
             assert!(better.is_none(), "{task:?} passes {better:?}");
             assert_eq!((attempt, priority), (task.attempts + 1, task.priority));
             let state = State::Leased { lease, expires: model.now + LEASE_MS + 1 };
-            model.tasks.insert(
-                lease.task.offset,
-                Known { state, attempts: attempt, was_leased: true, has_started: true, ..task },
-            );
+            model.tasks.insert(lease.task.offset, Known { state, attempts: attempt, has_started: true, ..task });
         }
     }
 
@@ -381,7 +347,6 @@ impl Run {
             if as_of.is_some_and(|as_of| *offset > as_of.end.offset || self.model.retried.contains(offset)) {
                 return true;
             }
-            task.is_cancelled |= task.group == Some(group) && matches!(task.state, State::Leased { .. });
             task.group != Some(group) || task.state != State::Waiting
         });
         assert_eq!(self.store.in_steps(operation), (before - self.model.tasks.len()) as u64);
@@ -491,9 +456,8 @@ impl Run {
             self.store.write(Operation::ResumeGroup(group.to_owned())).unwrap();
         }
         self.store.settle();
-        for list in [TaskList::Blocked].into_iter().chain(LISTS) {
-            self.store.in_steps(Operation::CancelAll(list, None));
-        }
+        // Each cancellation can unblock a task, and spares that.
+        while LISTS.map(|list| self.store.in_steps(Operation::CancelAll(list, None))) != [0; 5] {}
         self.store.pass(2 * KEY_AGE_MS);
         assert!(!self.store.map.rows.keys().any(|key| Space::Data.contains(key)));
         assert_eq!(self.store.machine.header(&self.store.map, CHANNEL).charged, 0);
@@ -523,7 +487,7 @@ fn run(seed: u64) {
     let features = BTreeSet::from_iter(
         FEATURES.into_iter().filter(|feature| pair.contains(feature) || round > 0 && rng.chance(70)),
     );
-    let store = Store::in_format_8();
+    let store = Store::in_format_9();
     let model = Model {
         is_unordered: features.contains(&Unordered),
         group_limit: *rng.pick(&[1, 2, 99]),
@@ -554,14 +518,16 @@ fn each_mutant_fails_a_pair() {
     let survives =
         |mutant: &Mutant| !(0..20 * pairs().len() as u64).rev().any(|seed| fails_with(*mutant, || run(seed)));
     let mutants = [
-        RetriesSupersededTasks,
-        RetriesCancelledTasks,
-        KeepsOlderRetries,
+        ReplacesStartedTasks,
+        TimersDeleteStartedTasks,
+        DeletesReplacedTasksAfterFailure,
+        CancelsRunningTasks,
+        SuccessorsDoNotWait,
+        DeadLettersHoldSuccessors,
+        ForgetsPredecessorOfDeletedTask,
+        PrioritiesStartHeldTasks,
         ReplacesOnlyLastOfGroup,
         KeepsMovedTimers,
-        SuccessorForgetsAttempts,
-        SuccessorSkipsBackoff,
-        SupersededTasksNeverDie,
         CancelsTasksOfOwners,
         CancelsLaterReplacements,
         CancelsLaterDeadLetters,

@@ -94,6 +94,16 @@ impl Operation {
             _ => 1,
         }
     }
+
+    /// Whether a rule of storage format 9 concerns it. The operation has no layout of that format, so its sender asks for the switch.
+    #[inline]
+    pub fn depends_on_format_9(&self) -> bool {
+        match self {
+            Operation::Append(append) => append.settings.is_queue() && (append.has_own_key() || append.replaces()),
+            Operation::CancelWholeGroup { .. } | Operation::PauseGroup { .. } | Operation::PostponeGroup { .. } => true,
+            _ => false,
+        }
+    }
 }
 
 // Postcard encodes a tuple as the sequence of its elements, so a layout with its fields has the bytes of an enum's variant.
