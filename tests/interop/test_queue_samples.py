@@ -111,11 +111,19 @@ def test_a_result_is_kept_and_found(project: Project, stack: ExitStack, capsys: 
 
 
 def test_a_debounced_task_is_replaced(project: Project) -> None:
-    project.shell(*examples("groups.md", "sh", "Replace a waiting task"))
+    project.shell(*examples("groups.md", "sh", "Debouncing"))
     [first] = project.tasks("jobs:reindex", "delayed", "ready")
-    project.python("groups.md", "Replace a waiting task")
+    project.python("groups.md", "Debouncing")
     [second] = project.tasks("jobs:reindex", "delayed", "ready", "blocked")
     assert second["cursor"] != first["cursor"]
+
+
+def test_a_deadline_is_moved(project: Project) -> None:
+    project.python("groups.md", "Deadlines")
+    [first] = project.tasks("jobs:expire", "delayed")
+    project.python("groups.md", "Deadlines")
+    [second] = project.tasks("jobs:expire", "delayed", "ready", "blocked")
+    assert second["due"] > first["due"]
 
 
 def test_a_task_has_a_priority(project: Project) -> None:

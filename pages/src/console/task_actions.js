@@ -119,7 +119,7 @@ export function stateButtons(queue, state, group) {
  * @param {string} group
  */
 export function cancelGroupButton(queue, group) {
-  const effect = 'Its ready, delayed and blocked tasks are deleted and cannot be restored. A leased task may finish, but never starts again. Dead letters stay.';
+  const effect = 'Its ready, delayed and blocked tasks are deleted and cannot be restored. Leased tasks and dead letters stay.';
   return rowButton('Cancel', `group ${group}`, () => askToChangeAll(queue, 'cancel', { group }, { title: withId('Cancel group ', group, '?'), effect }));
 }
 

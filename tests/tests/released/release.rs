@@ -523,13 +523,6 @@ impl Stored<'_> {
         for (task, lease) in items(&self.wanted["lists"]["leased"]).iter().zip(valid) {
             held.push(json!({"cursor": task["cursor"], "group": task["group"], "data": task["data"], "lease": lease}));
         }
-        // The check of replacements has superseded the first task of this group, which has run before. It stays only while it is leased.
-        let mut order = order.clone();
-        if self.wanted["replacements"]["headers"].get("leased").is_some()
-            && !held.iter().any(|task| task["group"] == "leased")
-        {
-            order["leased"].as_array_mut().unwrap().remove(0);
-        }
         let total: usize = order.as_object().unwrap().values().map(|tasks| items(tasks).len()).sum();
         let mut done: BTreeMap<String, Vec<Value>> = BTreeMap::new();
         let mut copies = Copies::new(self.duplicates);
@@ -549,7 +542,7 @@ impl Stored<'_> {
             held.clear();
             (done.values().map(Vec::len).sum::<usize>() >= total).then_some(())
         });
-        assert_eq!(json!(done), order);
+        assert_eq!(json!(done), *order);
     }
 
     /// A worker holds the first task of a group. Once that lease ends, the webhook gets the whole group in order.
