@@ -1,3 +1,6 @@
 //! The features that need a newer cluster protocol than `settings::PROTOCOL_MIN`. Each is used once the nodes that it needs support it.
 //!
 //! When `PROTOCOL_MIN` reaches a version, delete its constants and their checks. Move those that label stored records to `record/versions`.
+
+/// Storage format 9, in which a task that has started outlives a replacement and the cancellation of its group.
+pub(crate) const FORMAT_9_SINCE: u8 = 15;

@@ -12,6 +12,7 @@ use super::storage_codec;
 use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{Permissions, ScopedToken, ScopedTokenId};
 use crate::base::id::{ChannelId, NodeSession};
+use crate::base::versions::FORMAT_9_SINCE;
 use crate::model::catalogue::{Command, CreationLimits, Removal};
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
@@ -104,14 +105,18 @@ impl Logged {
             Command::Storage(StorageCommand::Version12Used) => 12,
             Command::Storage(StorageCommand::Format7Used) => FORMAT_7_SINCE,
             Command::Storage(StorageCommand::Format8Used) => FORMAT_8_SINCE,
+            Command::Storage(StorageCommand::Format9Used) => FORMAT_9_SINCE,
             Command::Storage(StorageCommand::Found(_) | StorageCommand::Purged(_)) => STORAGE_SINCE,
             Command::Storage(StorageCommand::Replace(StorageState {
                 founding: _,
                 tombstones: _,
                 has_format_7,
                 has_format_8,
+                has_format_9,
             })) => {
-                if *has_format_8 {
+                if *has_format_9 {
+                    FORMAT_9_SINCE
+                } else if *has_format_8 {
                     FORMAT_8_SINCE
                 } else if *has_format_7 {
                     FORMAT_7_SINCE
@@ -334,7 +339,7 @@ fn read_command(reader: &mut Reader, version: u8) -> Option<Command> {
             Command::RevokeUser { user, revocation, at: reader.u64()? }
         }
         LIFT_REVOCATION => Command::LiftRevocation { user: read_user(reader)? },
-        kind @ storage_codec::FOUND..=storage_codec::FORMAT_8_USED => {
+        kind @ storage_codec::FOUND..=storage_codec::FORMAT_9_USED => {
             Command::Storage(storage_codec::read_command(kind, reader)?)
         }
         JOIN => Command::Node(NodeChange::Join { node: reader.node()?, member: reader.member()? }),

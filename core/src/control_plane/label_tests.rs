@@ -57,8 +57,14 @@ fn every_kind_of_record_raises_the_label() {
         change: HookChange::Create(Box::new(Hook { options, ..Hook::for_tests() })),
     };
     let storage = |format: u8| {
-        let (has_format_7, has_format_8) = (format >= 7, format >= 8);
-        let state = StorageState { founding: None, tombstones: [7].into_iter().collect(), has_format_7, has_format_8 };
+        let (has_format_7, has_format_8, has_format_9) = (format >= 7, format >= 8, format >= 9);
+        let state = StorageState {
+            founding: None,
+            tombstones: [7].into_iter().collect(),
+            has_format_7,
+            has_format_8,
+            has_format_9,
+        };
         Command::Storage(StorageCommand::Replace(state))
     };
     for (command, version) in [
@@ -70,6 +76,7 @@ fn every_kind_of_record_raises_the_label() {
         (storage(6), 6),
         (storage(7), FORMAT_7_SINCE),
         (storage(8), FORMAT_8_SINCE),
+        (storage(9), crate::base::versions::FORMAT_9_SINCE),
         (Command::create(id(2), escaped()), ESCAPES_SINCE),
     ] {
         let catalogue = catalogue_after([Command::create(channel, with_history()), command.clone()]);

@@ -20,12 +20,14 @@ const VERSION_10_USED: u8 = 0x76;
 const VERSION_11_USED: u8 = 0x77;
 const VERSION_12_USED: u8 = 0x78;
 const FORMAT_7_USED: u8 = 0x79;
-pub(super) const FORMAT_8_USED: u8 = 0x7A;
+const FORMAT_8_USED: u8 = 0x7A;
+pub(super) const FORMAT_9_USED: u8 = 0x7B;
 
 // The bits of a state's first byte.
 const HAS_FOUNDING: u8 = 1;
 const HAS_FORMAT_7: u8 = 2;
 const HAS_FORMAT_8: u8 = 4;
+const HAS_FORMAT_9: u8 = 8;
 
 pub(super) fn put_command(out: &mut BytesMut, command: &StorageCommand) {
     match command {
@@ -45,6 +47,7 @@ pub(super) fn put_command(out: &mut BytesMut, command: &StorageCommand) {
         StorageCommand::Version12Used => out.put_u8(VERSION_12_USED),
         StorageCommand::Format7Used => out.put_u8(FORMAT_7_USED),
         StorageCommand::Format8Used => out.put_u8(FORMAT_8_USED),
+        StorageCommand::Format9Used => out.put_u8(FORMAT_9_USED),
         StorageCommand::Replace(state) => {
             out.put_u8(REPLACE);
             put_state(out, state);
@@ -64,13 +67,16 @@ pub(super) fn read_command(kind: u8, reader: &mut Reader) -> Option<StorageComma
         VERSION_12_USED => StorageCommand::Version12Used,
         FORMAT_7_USED => StorageCommand::Format7Used,
         FORMAT_8_USED => StorageCommand::Format8Used,
+        FORMAT_9_USED => StorageCommand::Format9Used,
         REPLACE => StorageCommand::Replace(read_state(reader)?),
         _ => return None,
     })
 }
 
 pub(super) fn put_state(out: &mut BytesMut, state: &StorageState) {
-    let formats = u8::from(state.has_format_7) * HAS_FORMAT_7 + u8::from(state.has_format_8) * HAS_FORMAT_8;
+    let formats = u8::from(state.has_format_7) * HAS_FORMAT_7
+        + u8::from(state.has_format_8) * HAS_FORMAT_8
+        + u8::from(state.has_format_9) * HAS_FORMAT_9;
     out.put_u8(u8::from(state.founding.is_some()) * HAS_FOUNDING + formats);
     if let Some(founding) = &state.founding {
         put_founding(out, founding);
@@ -79,7 +85,8 @@ pub(super) fn put_state(out: &mut BytesMut, state: &StorageState) {
 }
 
 pub(super) fn read_state(reader: &mut Reader) -> Option<StorageState> {
-    let parts = reader.u8().filter(|parts| parts & !(HAS_FOUNDING | HAS_FORMAT_7 | HAS_FORMAT_8) == 0)?;
+    let parts =
+        reader.u8().filter(|parts| parts & !(HAS_FOUNDING | HAS_FORMAT_7 | HAS_FORMAT_8 | HAS_FORMAT_9) == 0)?;
     let founding = if parts & HAS_FOUNDING != 0 { Some(read_founding(reader)?) } else { None };
     let tombstones = reader.list(8, Reader::u64)?.into_iter().collect();
     Some(StorageState {
@@ -87,6 +94,7 @@ pub(super) fn read_state(reader: &mut Reader) -> Option<StorageState> {
         tombstones,
         has_format_7: parts & HAS_FORMAT_7 != 0,
         has_format_8: parts & HAS_FORMAT_8 != 0,
+        has_format_9: parts & HAS_FORMAT_9 != 0,
     })
 }
 

@@ -36,6 +36,8 @@ pub(crate) enum StorageCommand {
     Format7Used,
     /// The same for storage format 8.
     Format8Used,
+    /// The same for storage format 9.
+    Format9Used,
     /// Replaces the state with a snapshot's. It is never in the log.
     Replace(StorageState),
 }
@@ -49,6 +51,7 @@ pub(crate) struct StorageState {
     /// Whether the partition has storage format 7, and so may have stored schedules.
     pub(crate) has_format_7: bool,
     pub(crate) has_format_8: bool,
+    pub(crate) has_format_9: bool,
 }
 
 impl StorageState {
@@ -76,6 +79,7 @@ impl StorageState {
             | StorageCommand::Version12Used => {}
             StorageCommand::Format7Used => self.has_format_7 = true,
             StorageCommand::Format8Used => self.has_format_8 = true,
+            StorageCommand::Format9Used => self.has_format_9 = true,
             StorageCommand::Purged(keys) => {
                 for key in keys {
                     self.tombstones.remove(key);

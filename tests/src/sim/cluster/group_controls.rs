@@ -1,7 +1,9 @@
 //! The controls for the groups of a queue, through a rolling upgrade and the crash of a node.
 //!
-//! Invariant: a confirmed pause, priority and cancel survive the crash. A cancel that is repeated until it is confirmed leaves no task of
-//! its group, and takes none of another.
+//! Invariants:
+//! - A task that is replaced while it runs follows the rule of the previous release until all nodes are upgraded. Then it keeps its retries.
+//! - A confirmed pause, priority and cancel survive the crash. A cancel that is repeated until it is confirmed leaves no task of its
+//!   group, and takes none of another.
 
 use serde_json::{Value, json};
 
@@ -55,16 +57,36 @@ async fn restart(stage: &Stage, node: usize) -> Check {
     stage.heal_cluster().await
 }
 
+/// Replaces a running task, which then fails. Checks which tasks run afterwards.
+async fn replace_running_task(stage: &Stage, expected: &[&str]) -> Check {
+    let post = async |rest: &str, body| {
+        insist(stage, stage.any_server(), &format!("POST /channels/jobs:b/{rest}"), body).await
+    };
+    post("messages?group=g&replace=true", "old").await?;
+    let running = post("leases", "").await?;
+    post("messages?group=g&replace=true", "new").await?;
+    post(&format!("leases/{}/nack?delay=1s", text(&running[0]["lease"])), "").await?;
+    let mut runs = Vec::new();
+    while let Some(task) = post("leases?wait=3s", "").await?.get(0) {
+        post(&format!("leases/{}/ack", text(&task["lease"])), "").await?;
+        runs.push(text(&task["data"]).to_owned());
+    }
+    ensure!(runs == expected, "the tasks {runs:?} ran after the failure");
+    Ok(())
+}
+
 async fn upgrade(stage: &Stage) -> Check {
     let batch = json!({"messages": vec![json!({"channels": ["jobs:a"], "data": "x", "group": "gone"}); TASKS / 3]});
     insist(stage, 0, &format!("POST {QUEUE}/messages?group=urgent"), "ordinary").await?;
     for node in 0..NODES {
         stage.sleep(5 * SECOND).await;
         ensure!(stage.call("POST /messages", &batch.to_string()).await?["failed"] == 0, "a task was refused");
+        replace_running_task(stage, &["new"]).await?;
         stage.fail(node, Failure::Kill, 0);
         restart(stage, node).await?;
     }
-    Ok(())
+    stage.sleep(5 * SECOND).await;
+    replace_running_task(stage, &["old", "new"]).await
 }
 
 async fn crash_during_a_cancel(stage: &Stage) -> Check {

@@ -163,7 +163,7 @@ fn a_full_group_is_named_in_its_error_and_in_the_refusals() {
 }
 
 #[test]
-fn a_cancel_of_a_group_ends_its_waiting_and_running_tasks_and_keeps_its_dead_letters() {
+fn a_cancel_of_a_group_deletes_only_its_waiting_tasks() {
     let mut jobs = Jobs::new(json!({"ordered": false, "groupLimit": 2, "backoff": 0}));
     jobs.add_lines("group=acme", 3_000);
     jobs.add_lines("group=acme&delay=1h", 5);
@@ -177,8 +177,30 @@ fn a_cancel_of_a_group_ends_its_waiting_and_running_tasks_and_keeps_its_dead_let
     assert_eq!(jobs.app.metric(r#"wrs_tasks_deleted_total{reason="cancelled"}"#), 3_003);
     jobs.settle(&running, "nack");
     jobs.ok("POST", "/messages?group=acme", "new");
-    assert_eq!(jobs.work_off(), ["other", "new"]);
+    assert_eq!(jobs.work_off(), ["other", running["data"].as_str().unwrap(), "new"]);
     assert_eq!(jobs.counts(), [0, 0, 0, 1]);
+}
+
+#[test]
+fn a_replacement_waits_for_the_retries_of_a_task_that_has_started() {
+    for queue in [json!({}), json!({"groupLimit": 3}), json!({"ordered": false})] {
+        for at in ["", "&at=2020-01-01T00:00:00Z"] {
+            let (mut jobs, edit) = (Jobs::new(queue.clone()), format!("/messages?group=g&replace=true{at}"));
+            jobs.ok("POST", &edit, "January");
+            let running = jobs.lease("").remove(0);
+            jobs.ok("POST", &edit, "replaced");
+            jobs.settle(&running, "nack?delay=1h");
+            jobs.ok("POST", &edit, "February");
+            assert_eq!((jobs.lease("limit=9"), jobs.group("g")["blocked"].take()), (vec![], json!(1)));
+
+            jobs.ok("POST", &format!("/tasks/{}/run", running["cursor"].as_str().unwrap()), "");
+            for (data, attempt) in [("January", 2), ("February", 1)] {
+                let [task] = <[Value; 1]>::try_from(jobs.lease("limit=9")).unwrap();
+                assert_eq!(pick(&task, &["data", "attempt"]), json!([data, attempt]));
+                jobs.settle(&task, "ack");
+            }
+        }
+    }
 }
 
 #[test]

@@ -268,6 +268,11 @@ impl Coordinator {
                 bus.out.log(Event::StorageInfo { message });
                 StorageCommand::Format8Used
             }
+            None if self.format >= 9 && !bus.catalogue.storage().has_format_9 => {
+                let message = "The storage now has format 9, which wrs 0.12 cannot read.".to_owned();
+                bus.out.log(Event::StorageInfo { message });
+                StorageCommand::Format9Used
+            }
             None => match self.tombstones.take_purged() {
                 Some(keys) => StorageCommand::Purged(keys),
                 None => return,

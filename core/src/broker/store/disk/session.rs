@@ -18,6 +18,7 @@ use crate::base::boxed_map::{Boxable, BoxedMap};
 use crate::base::id::NodeSession;
 use crate::base::serial_map::SerialMap;
 use crate::base::time::Time;
+use crate::base::versions::FORMAT_9_SINCE;
 use crate::broker::bus::{Bus, StoreTimer, Timer};
 
 /// How long a request waits for a leader. An election takes less.
@@ -75,6 +76,9 @@ pub(super) struct Session<W, Q: Boxable> {
     uses_format_7: bool,
     /// The same for storage format 8.
     uses_format_8: bool,
+    /// Whether a write has depended on storage format 9, and whether the current leader has been asked for it.
+    needs_format_9: bool,
+    has_asked_for_format_9: bool,
 }
 
 impl<W, Q: Boxable> Default for Session<W, Q> {
@@ -92,6 +96,8 @@ impl<W, Q: Boxable> Default for Session<W, Q> {
             reported_clock: 0,
             uses_format_7: false,
             uses_format_8: false,
+            needs_format_9: false,
+            has_asked_for_format_9: false,
         }
     }
 }
@@ -143,6 +149,8 @@ impl<W, Q: Boxable> Session<W, Q> {
             if self.uses_format_8 {
                 send(bus, leader, Request::UseFormat8);
             }
+            self.has_asked_for_format_9 = false;
+            self.ask_for_format_9(bus);
         }
         self.reported_clock = 0;
         self.report_clock(bus);
@@ -179,6 +187,15 @@ impl<W, Q: Boxable> Session<W, Q> {
         }
     }
 
+    /// Asks for storage format 9 before all later writes, once every node supports it. That ends the chance of a rollback to 0.12, so it
+    /// also waits for a write that depends on it.
+    fn ask_for_format_9(&mut self, bus: &mut Bus) {
+        if self.needs_format_9 && !self.has_asked_for_format_9 && bus.all_support(FORMAT_9_SINCE) {
+            self.has_asked_for_format_9 = true;
+            send(bus, self.leader, Request::UseFormat9);
+        }
+    }
+
     /// The partition has no clock of its own. It derives one from these reports.
     pub(super) fn report_clock(&mut self, bus: &mut Bus) {
         let millis = bus.millis();
@@ -202,6 +219,8 @@ impl<W, Q: Boxable> Session<W, Q> {
 
     #[inline]
     pub(super) fn write(&mut self, bus: &mut Bus, channel: ChannelKey, operation: Operation, purpose: W) {
+        self.needs_format_9 |= operation.depends_on_format_9();
+        self.ask_for_format_9(bus);
         let bytes = operation.append().map_or_else(
             || operation.result_bytes(),
             |append| append.messages.iter().map(|message| message.frame.0.len()).sum(),

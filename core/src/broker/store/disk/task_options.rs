@@ -76,7 +76,6 @@ pub(super) fn convert(
 
 /// Whether a rule of storage format 8 concerns these tasks: one about groups, about users, or about the receipt of a repeat.
 pub(super) fn depends_on_format_8(append: &Append) -> bool {
-    let AppendOptions { keys, strict, groups, owner, .. } = append.options();
-    let is_numbered = strict.as_ref().is_some_and(|strict| strict.numbered.is_some());
-    !groups.is_empty() || owner.is_some() || !keys.is_empty() || append.key.is_some() && !is_numbered
+    let AppendOptions { groups, owner, .. } = append.options();
+    !groups.is_empty() || owner.is_some() || append.has_own_key()
 }
