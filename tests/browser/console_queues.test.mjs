@@ -453,9 +453,9 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     await add('a');
     await page.getByRole('button', { name: 'Cancel these tasks' }).click();
     await page.getByText('Cancelled 1 task.').waitFor();
-    await manage(node, 'POST', `/channels/${queue}/leases/${lease}/nack`);
+    await manage(node, 'POST', `/channels/${queue}/leases/${lease}/nack?delay=1h`);
     await page.getByRole('button', { name: 'Show all groups' }).click();
-    await soon(counts, ['1', '0', '3', '6', '0']);
+    await soon(counts, ['0', '1', '4', '6', '0']);
     await open(`refusals?channel=${queue}`);
     await soon(async () => /^group-full.*"acme"/.test(await cells('Refusals', 'Reason')), true);
   });

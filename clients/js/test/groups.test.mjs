@@ -144,13 +144,13 @@ describe('groups', { timeout: 2 * PATIENCE_MS }, () => {
     assert.deepEqual([isPaused, data.paused, takeLog()], [true, false, '']);
   });
 
-  test('a running task of a cancelled group is not retried', async () => {
+  test('a running task of a cancelled group keeps its retries', async () => {
     const { queue, lease } = await unordered();
     for (const delay of [null, 600]) await relay.publish(queue, 'data', { group: 'a', delay });
     const [running] = await lease();
     assert.equal(await relay.cancelGroup(queue, 'a'), 1);
-    await relay.request('POST', `/channels/${queue}/leases/${running.lease}/nack`);
-    assert.equal(await relay.task(queue, running.cursor), null);
+    await relay.request('POST', `/channels/${queue}/leases/${running.lease}/nack?delay=1h`);
+    assert.equal((await relay.task(queue, running.cursor)).state, 'delayed');
   });
 
   test('publishMany waits for an earlier task of its full group, and for no other', async () => {

@@ -92,14 +92,14 @@ def test_the_error_names_the_full_group(wrs: Server) -> None:
         assert (raised.value.code, raised.value.group) == ("group-full", "a")
 
 
-def test_a_running_task_of_a_cancelled_group_is_not_retried(wrs: Server, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_running_task_of_a_cancelled_group_keeps_its_retries(wrs: Server, caplog: pytest.LogCaptureFixture) -> None:
     queue = unordered(wrs)
     for delay in (None, 600):
         wrs.relay.publish(queue, "data", group="a", delay=delay)
     [running] = lease(wrs, queue)
     assert wrs.relay.cancel_group(queue, "a") == 1
-    wrs.relay.request("POST", f"/channels/{queue}/leases/{running['lease']}/nack")
-    assert (wrs.relay.task(queue, running["cursor"]), caplog.messages) == (None, [])
+    wrs.relay.request("POST", f"/channels/{queue}/leases/{running['lease']}/nack?delay=1h")
+    assert (wrs.relay.task(queue, running["cursor"]).state, caplog.messages) == ("delayed", [])
 
 
 def test_a_cancel_is_retried_after_an_outage_but_not_after_a_refusal() -> None:
