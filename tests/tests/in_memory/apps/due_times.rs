@@ -142,7 +142,7 @@ fn delays_and_backoffs_are_listed_by_their_end_on_every_page() {
 }
 
 #[test]
-fn a_new_time_moves_a_timer_in_both_directions_also_after_a_lease_and_its_group_cancels_it() {
+fn a_new_time_moves_a_timer_in_both_directions_until_it_starts_and_its_group_cancels_it() {
     for is_ordered in [true, false] {
         let mut jobs = Jobs::new(json!({"ordered": is_ordered, "size": 1, "groupSize": 1}));
         let set = |jobs: &mut Jobs, seconds| {
@@ -156,13 +156,13 @@ fn a_new_time_moves_a_timer_in_both_directions_also_after_a_lease_and_its_group_
         let due = jobs.due_times();
         jobs.ok("POST", "/messages?group=ticket&replace=true&delay=1h", "a delay cannot postpone it");
         assert_eq!(jobs.due_times(), due);
-        for action in ["nack", "release?delay=1d"] {
-            set(&mut jobs, 0);
-            jobs.app.wait(SECOND);
-            let task = jobs.lease("").remove(0);
-            jobs.settle(&task, action);
-            assert_eq!(vec![set(&mut jobs, 300)], jobs.due_times(), "{action}");
-        }
+        set(&mut jobs, 0);
+        jobs.app.wait(SECOND);
+        let task = jobs.lease("").remove(0);
+        jobs.settle(&task, "release?delay=1d");
+        // The started timer stays, so a new one needs room of its own.
+        let (at, _) = jobs.time_in(300);
+        assert_eq!(jobs.error("POST", &format!("/messages?group=ticket&replace=true&at={at}")), "429 group-full");
         assert_eq!(jobs.ok("POST", "/tasks/all/cancel?state=delayed&group=ticket", "")["data"]["count"], 1);
         assert_eq!(jobs.counts(), [0; 4]);
     }
