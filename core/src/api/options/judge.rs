@@ -8,9 +8,9 @@ use std::time::Duration;
 use super::declaration::{Advice, Bounds, Kind, Opt, Others, Place, Table};
 use super::reader::{Given, body_text};
 use super::value::{Value, Written};
+use super::{opt, tables};
 use crate::api::problem::{Problem, malformed};
 use crate::api::warnings::Warnings;
-use crate::base::duration::{self, DurationError};
 use crate::base::spelling::{MISSPELT_LETTERS_MAX, distance_within};
 use crate::base::text::{self, Letters, SHOWN_CHARS_MAX, shorten};
 use crate::codec::http::{FieldBlock, Query};
@@ -27,7 +27,11 @@ const UNKNOWN_FIELDS_MAX: usize = 2_000;
 const HARMLESS: [&str; 3] = ["token", "auth", "_"];
 /// Names that act as filters elsewhere in this API, or commonly do in other APIs.
 const FILTERS: &str = "group groups state status user users channel channels namespace prefix pattern search filter match where \
-                       cursor before after since olderThan limit dryRun ifEmpty ifUnused";
+                       cursor before after since olderThan limit dryRun ifEmpty ifUnused task tasks message messages tenant";
+/// What a filter's name may have appended, as in `groupId`.
+const FILTER_SUFFIXES: [&str; 5] = ["id", "ids", "name", "names", "key"];
+/// What serializers write for an empty set of options, besides `{}`.
+const EMPTY_BODIES: [&str; 3] = ["[]", "null", "\"\""];
 
 /// The error for an option that would have no effect. Its name resembles a known one, so it is no secret.
 pub(super) fn mistake(noun: &str, name: &str, advice: &str) -> Problem {
@@ -85,6 +89,10 @@ impl Table {
         let other = &mut |name: &str, written| judge.note(name, written);
         given.add_query(query, other);
         let read = text.and_then(|text| given.add_body(text, true, other));
+        let has_pause = given.entries.iter().any(|(option, _)| option.id == opt::PAUSE.id);
+        if has_pause && !self.is_destructive && given.get(&opt::PAUSE).is_on().unwrap_or(false) {
+            return tables::PAUSING_RELEASE.check_options(query, body);
+        }
         let mut warnings = judge.finish()?;
         for (option, written) in &given.entries {
             self.check_value(option, *written, &mut warnings)?;
@@ -94,13 +102,12 @@ impl Table {
             (Others::Refused, Some(name), _) => {
                 return Err(refusal(&format!("The parameter \"{name}\" appears more than once.")));
             }
-            // Some HTTP clients cannot send an empty POST, so a placeholder is accepted.
-            (Others::Refused, _, Err(BodyFault::NotObject)) if !text.contains(['{', ':']) => {}
+            (Others::Refused, _, Err(BodyFault::NotObject)) if EMPTY_BODIES.contains(&text) => {}
             (_, _, Err(fault @ BodyFault::TooManyFields)) if self.is_destructive => {
                 return Err(refusal(&fault.to_string()));
             }
             (Others::Refused, _, Err(fault)) => return Err(refusal(&fault.to_string())),
-            (_, _, Err(BodyFault::NotObject | BodyFault::NotText(_))) => self.check_bare_body(text, &mut warnings)?,
+            (_, _, Err(BodyFault::NotObject | BodyFault::NotText(_))) => self.warn_of_bare_body(&mut warnings),
             _ => {}
         }
         Ok(warnings.in_headers_if(self.warns_in_headers))
@@ -108,11 +115,16 @@ impl Table {
 
     fn check_value(&self, option: &'static Opt, written: Written, warnings: &mut Warnings) -> Result<(), Problem> {
         // An unset variable in a script must not select everything.
-        let is_filter = self.others == Others::Refused || self.is_destructive && matches!(option.kind, Kind::Group);
-        if is_filter && (written.is_null() || written.text().is_empty()) {
+        let is_filter = self.others == Others::Refused && option.id != opt::AUTH.id
+            || self.is_destructive && matches!(option.kind, Kind::Group);
+        let may_be_null = !self.is_destructive || matches!(option.kind, Kind::Duration(_));
+        if is_filter && if written.is_null() { !may_be_null } else { written.text().is_empty() } {
             return Err(refusal(&format!("The {} \"{}\" is empty.", written.noun(), option.name)));
         }
         match option.kind {
+            Kind::Group if is_filter && written.json().is_some_and(|json| json.get().starts_with(['[', '{'])) => {
+                return Err(refusal(&format!("The field \"{}\" must name one group.", option.name)));
+            }
             Kind::Object(table) => {
                 let object = written.json().map_or_else(|| written.text(), |json| json.get().into());
                 let mut judge = Judge::new(table, option.name);
@@ -135,22 +147,14 @@ impl Table {
         Ok(())
     }
 
-    /// Tells a placeholder from a duration or a time that lacks its name, such as the body `30s` of a pause.
+    /// The body may be a duration that lacks its name. A refused nack would be worse than one that keeps the queue's backoff.
     #[cold]
-    fn check_bare_body(&self, text: &str, warnings: &mut Warnings) -> Result<(), Problem> {
-        let Some((option, _)) = self.options().find(|(option, _)| matches!(option.kind, Kind::Duration(_))) else {
-            return Ok(());
-        };
-        let expected = format!("a JSON object or a form, such as {}=30s", option.name);
-        let is_placeholder =
-            matches!(duration::millis(text), Ok(0) | Err(DurationError::Invalid | DurationError::Notation));
-        let has_number = text.split(' ').any(|word| word.starts_with(|c| matches!(c, '1'..='9')));
-        // A pause without its duration would last forever. A refused nack would be worse than one that keeps the queue's backoff.
-        if option.needs_value && (!is_placeholder || has_number) {
-            return Err(malformed(format!("The body is a value without a name. It must be {expected}.")).public());
+    fn warn_of_bare_body(&self, warnings: &mut Warnings) {
+        if let Some((option, _)) = self.options().find(|(option, _)| matches!(option.kind, Kind::Duration(_))) {
+            let name = option.name;
+            warnings
+                .push(format!("The body was ignored, because it is not a JSON object or a form, such as {name}=30s."));
         }
-        warnings.push(format!("The body was ignored, because it is not {expected}."));
-        Ok(())
     }
 
     /// What an unknown name probably means, if a misspelling may differ in `letters_max` letters.
@@ -183,10 +187,15 @@ impl Table {
     /// Keeps a destructive request from doing more than its author meant. Clients and proxies add options, so one that names a single
     /// object refuses only [`FILTERS`].
     fn check_filter(&self, name: &str, letters: &Letters, written: Written) -> Result<(), Problem> {
+        let whole = letters.as_str();
+        let stem = FILTER_SUFFIXES.iter().find_map(|suffix| whole.strip_suffix(suffix)).unwrap_or(whole);
         let advice = match self.others {
             Others::Refused if self.parts.is_empty() => "It has no filters, and affects everything.".to_owned(),
-            Others::Refused => format!("Its filters are: {}.", self.listed_names(None)),
-            _ if FILTERS.split(' ').any(|filter| letters.spell(filter)) => "It has no such filter.".to_owned(),
+            Others::Refused if let Some(advice) = self.advice(letters, MISSPELT_LETTERS_MAX) => advice.sentence(),
+            Others::Refused => format!("Its options are: {}.", self.listed_names(None)),
+            _ if FILTERS.split(' ').any(|filter| filter.eq_ignore_ascii_case(stem)) => {
+                "It has no such filter.".to_owned()
+            }
             _ => return Ok(()),
         };
         Err(refusal(&format!("This request does not support the {} {:?}. {advice}", written.noun(), shorten(name))))
@@ -243,7 +252,7 @@ impl Judge {
     fn examine(&mut self, name: &str, written: Written) -> Result<(), Problem> {
         let (table, letters, noun) = (self.table, Letters::of(name), written.noun());
         let is_misplaced = table.find_spelled(&letters).is_some();
-        if table.is_destructive && !is_misplaced {
+        if (table.is_destructive || table.others == Others::Refused) && !is_misplaced {
             if HARMLESS.iter().any(|harmless| letters.spell(harmless)) {
                 return Ok(());
             }

@@ -167,6 +167,8 @@ pub(crate) const EXTEND: Table = Table {
 };
 pub(crate) const RELEASE: Table =
     Table::of(&[(Either, RELEASE_OPTIONS), API_TOKEN]).hinting(&[OTHER_AT_FIELD, PERHAPS_AT, PERHAPS_DELAY]);
+/// A release that pauses the whole queue, so it must not ignore a `group`.
+pub(super) const PAUSING_RELEASE: Table = RELEASE.destructive();
 
 /// A command on a worker's WebSocket.
 pub(crate) const COMMAND: Table = Table::of(&[
@@ -184,9 +186,10 @@ pub(crate) const NO_OPTIONS: Table = Table::of(&[API_TOKEN]).hinting(&[ONLY_NACK
 pub(crate) const NO_FILTERS: Table = NO_OPTIONS.destructive();
 pub(crate) const PAUSE: Table = Table {
     hints: &[("delay duration timeout ttl seconds at until", Use("for")), ONLY_LEASE],
-    ..Table::of(&[(Either, &[opt::PAUSE_FOR, opt::GROUP_FILTER]), API_TOKEN]).destructive()
+    parts: &[(Either, &[opt::PAUSE_FOR, opt::GROUP_FILTER]), API_TOKEN],
+    ..RESET
 };
-pub(crate) const RESUME: Table = Table { parts: &[(Either, &[opt::GROUP_FILTER]), API_TOKEN], ..NO_FILTERS };
+pub(crate) const RESUME: Table = Table { parts: &[(Either, &[opt::GROUP_FILTER]), API_TOKEN], ..RESET };
 pub(crate) const GROUP_LIST: Table =
     Table::of(&[(Query, &[opt::ONE_GROUP, opt::GROUP_LIMIT, opt::PAUSED_GROUPS])]).hinting(&[("name", Use("group"))]);
 pub(crate) const ONE_TASK: Table = Table::of(&[(Query, &[opt::FINISHED])]).hinting(&[("state", Use("finished"))]);
@@ -294,7 +297,11 @@ pub(crate) const CHANNEL_LIST: Table = Table {
 /// A request that deletes the one object in its path.
 pub(crate) const DELETION: Table = Table::of(&[]).lenient().destructive();
 pub(crate) const CHANNEL_DELETION: Table = Table { parts: &[(Query, &[opt::EVERYWHERE])], ..DELETION };
-pub(crate) const RESET: Table = Table { others: Others::Refused, ..DELETION };
+pub(crate) const RESET: Table = Table {
+    others: Others::Refused,
+    headers: Some(&Table::of(&[]).hinting(&[("group groupId state for", Say("Options belong in the query."))])),
+    ..DELETION
+};
 
 // Tokens and webhooks.
 
@@ -335,7 +342,8 @@ pub(crate) const PUSHER_USER_LIST: Table = LIST.lenient();
 pub(crate) const DISCONNECTION: Table = Table { parts: &[(Query, &[opt::RECONNECT])], ..DELETION };
 pub(crate) const PRESENCE_STATE: Table = Table::of(&[(Body, &[opt::CHANNEL, opt::PRESENCE_STATE]), API_TOKEN]);
 pub(crate) const LOG_LEVEL: Table = Table::of(&[(Body, &[opt::LEVEL]), API_TOKEN]);
-pub(crate) const RECHECK: Table = Table::of(&[(Body, &[opt::USER, opt::CHANNEL]), API_TOKEN]);
+pub(crate) const RECHECK: Table =
+    Table { others: Others::Refused, ..Table::of(&[(Body, &[opt::USER, opt::CHANNEL]), API_TOKEN]) };
 pub(crate) const REVOCATION: Table = Table {
     hints: &[("ttl duration for until expires expiresIn banFor permanent", Use("ban"))],
     ..Table::of(&[(Body, &[opt::USER, opt::BAN]), API_TOKEN]).destructive()

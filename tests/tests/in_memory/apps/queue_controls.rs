@@ -233,7 +233,7 @@ fn users_and_scoped_tokens_control_nothing_and_see_no_stack() {
         ["/pause", "/resume", &format!("{path}/run"), "/messages?group=g&replace=true", "/messages?group=schedule:n"]
     {
         assert_eq!(
-            [&*user, &scoped, API_TOKEN].map(|token| jobs.call_as(token, "POST", rest, "x").0),
+            [&*user, &scoped, API_TOKEN].map(|token| jobs.call_as(token, "POST", rest, "{}").0),
             [403, 403, 200],
             "{rest}"
         );

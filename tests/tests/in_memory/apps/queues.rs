@@ -307,9 +307,6 @@ fn an_option_that_does_not_apply_is_refused() {
     }
     assert_eq!(jobs.counts(), [0, 0, 1, 0]);
     jobs.ok("POST", &of(&task, "extend?foo=bar"), &task.to_string());
-    assert!(
-        jobs.ok("POST", "/resume", r#"{"result":1}"#)["warnings"][0].as_str().unwrap().contains("fields are group")
-    );
 }
 
 #[test]

@@ -252,7 +252,7 @@ fn a_user_sees_the_state_of_their_own_task_but_not_its_worker_or_result() {
 fn a_queue_is_stalled_while_tasks_wait_and_none_starts_or_succeeds() {
     let mut jobs = Jobs { app: start(&[]), path: "/channels/jobs:a".to_owned(), token: API_TOKEN.to_owned() };
     let five_seconds_after = |jobs: &mut Jobs, request: &str| {
-        jobs.ok("POST", request, "x");
+        jobs.ok("POST", request, "{}");
         jobs.app.wait(5 * SECOND);
         jobs.ok("GET", "", "")["data"]["stalledFor"].as_u64().unwrap() / 1000
     };

@@ -158,6 +158,13 @@ fn a_destructive_request_refuses_a_filter_that_it_would_not_apply() {
         ("POST", format!("{queue}/dead/{dead}/discard?group=b"), ""),
         ("DELETE", format!("{queue}?state=dead"), ""),
         ("DELETE", format!("{queue}?dry_run=true"), ""),
+        ("DELETE", format!("{queue}?groupId=7"), ""),
+        ("DELETE", format!("{queue}?task_ids=7"), ""),
+        ("POST", "/revocations".to_owned(), r#"{"user":"ada","channelName":"room:1"}"#),
+        ("POST", "/rechecks".to_owned(), r#"{"userId":"ada","channel":"room:1"}"#),
+        ("POST", "/rechecks".to_owned(), r#"{"user":"","channel":"room:1"}"#),
+        ("POST", format!("{queue}/leases/0a1B2c3D-1_1/release?delay=1m&pause=true&group=b"), ""),
+        ("POST", format!("{queue}/leases/0a1B2c3D-1_1/release"), r#"{"delay":"1m","pause":true,"groupId":"b"}"#),
         ("DELETE", format!("{queue}/tokens/0123456789ABCDEF?user=ada"), ""),
         ("DELETE", format!("{queue}/hooks/0123456789abcdef?before=1h"), ""),
         ("DELETE", "/reset?namespace=room".to_owned(), ""),
@@ -165,12 +172,16 @@ fn a_destructive_request_refuses_a_filter_that_it_would_not_apply() {
         ("POST", "/revocations".to_owned(), r#"{"user":"ada","channel":"room:1"}"#),
         ("DELETE", "/connections/0123456789abcdef0123456789abcdef?channel=room:1".to_owned(), ""),
     ];
-    for route in ["/tasks/all/cancel?state=ready&", "/dead/all/discard?", "/dead/all/retry?"] {
-        let queries = ["grup=b", "user=ada", "limit=1", "group=", "group", "group=a&group=b", "group=a%20b"];
+    for route in ["/tasks/all/cancel?state=ready&", "/dead/all/discard?", "/dead/all/retry?", "/pause?", "/resume?"] {
+        let queries =
+            ["grup=b", "groupId=b", "user=ada", "limit=1", "group=", "group", "group=a&group=b", "group=a%0Ab"];
+        let response = jobs.app.request("POST", &format!("{queue}{route}"), &jobs.token, "WRS-Group: b\r\n", "");
+        assert_eq!(response.status, 400, "{route}");
         requests.extend(queries.map(|query| ("POST", format!("{queue}{route}{query}"), "")));
         let bodies =
             [r#"{"grup":"b"}"#, r#"{"group":null}"#, r#"{"group":""}"#, r#"{"group":["a"]}"#, r#"{"group":"b""#];
         let bodies = bodies.into_iter().chain([r#"[{"group":"b"}]"#, "{group:b}", "user=ada", "group="]);
+        let bodies = bodies.chain(["customer-7", "7", r#"["b"]"#, "// One customer\n{\"group\":\"b\"}"]);
         requests.extend(bodies.map(|text| ("POST", format!("{queue}{route}"), text)));
     }
     for (method, target, text) in requests {
@@ -179,8 +190,10 @@ fn a_destructive_request_refuses_a_filter_that_it_would_not_apply() {
         assert_eq!((response.status, &body(&response)["code"]), (400, &json!("malformed")), "{target} {text}");
     }
     assert_eq!(jobs.counts(), [1, 0, 0, 1]);
-    for placeholder in ["{}", "[]", "null", "x"] {
-        jobs.ok("POST", "/tasks/all/cancel?state=leased&_=1&token=other", placeholder);
+    assert_eq!(jobs.app.manage("GET", &queue, "")["paused"], false);
+    for empty in ["{}", "[]", "null"] {
+        jobs.ok("POST", "/tasks/all/cancel?state=leased&_=1&token=other", empty);
+        jobs.ok("POST", "/resume?_=1", empty);
     }
     jobs.ok("POST", &format!("{task}/cancel?traceId=1"), "");
 }

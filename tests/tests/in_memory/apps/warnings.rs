@@ -227,9 +227,8 @@ fn a_duration_without_its_name_or_value_is_refused() {
         refusal(&mut app, &format!("POST /channels/jobs:a/{path}"), "", text);
     }
     assert_ne!(app.manage("GET", "/channels/jobs:a", "")["paused"], true);
-    for (path, text) in [("pause", "none"), ("pause", "deploy v2"), (&format!("leases/{lease}/nack"), "500")] {
-        assert!(warnings(&mut app, &format!("POST /channels/jobs:a/{path}"), text)[0].contains("The body was ignored"));
-    }
+    let nack = format!("POST /channels/jobs:a/leases/{lease}/nack");
+    assert!(warnings(&mut app, &nack, "500")[0].contains("The body was ignored"));
 }
 
 #[test]
