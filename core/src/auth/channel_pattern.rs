@@ -10,6 +10,8 @@ use crate::base::name::{WILDCARD, escape, has_escape, is_segment, is_spelling_of
 const SEGMENTS_MAX: usize = 8;
 /// The claims in which OAuth providers list scopes, separated by spaces (RFC 8693 section 4.2).
 const SCOPE_CLAIMS: [&str; 2] = ["scope", "scp"];
+/// How many elements of a claim are searched for the explanation of a refusal. Each search is far slower than the check itself.
+const HINTED_ELEMENTS_MAX: usize = 16;
 
 /// The name of a top-level claim, or a JSON pointer (RFC 6901) if it starts with a slash.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,22 +47,41 @@ impl ClaimPath {
         }
     }
 
-    /// Returns whether the claim, or one of its elements if it is an array or a list of scopes, satisfies `test`.
-    pub(crate) fn any(&self, claims: &Value, test: impl Fn(&Value) -> bool) -> bool {
-        match self.get(claims) {
-            Some(Value::Array(elements)) => elements.iter().any(test),
-            Some(claim @ Value::String(scopes)) if SCOPE_CLAIMS.contains(&self.0.trim_start_matches('/')) => {
-                test(claim) || scopes.split(' ').any(|scope| test(&scope.into()))
-            }
-            claim => claim.is_some_and(test),
-        }
+    /// The claim's elements if it is an array, and otherwise the claim itself.
+    fn values<'c>(&self, claims: &'c Value) -> &'c [Value] {
+        self.get(claims).map_or(&[], |claim| claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice))
     }
 
-    /// The segment of the claim, or of one of its elements, that `name` contains without the escapes that it needs.
+    /// The words of the claim, if it is a list of scopes.
+    fn scopes<'c>(&self, claims: &'c Value) -> impl Iterator<Item = &'c str> {
+        let is_list = SCOPE_CLAIMS.contains(&self.0.trim_start_matches('/'));
+        is_list.then(|| self.get(claims)?.as_str()).flatten().into_iter().flat_map(|scopes| scopes.split(' '))
+    }
+
+    /// Returns whether the claim, or one of its elements if it is an array or a list of scopes, equals `wanted`.
+    pub(crate) fn has(&self, claims: &Value, wanted: &Value) -> bool {
+        self.values(claims).contains(wanted) || self.scopes(claims).any(|scope| wanted.as_str() == Some(scope))
+    }
+
+    /// Like [`ClaimPath::has`], for the id that a segment stands for. A claim can have thousands of elements, so the segment is
+    /// examined only once.
+    fn has_segment(&self, claims: &Value, segment: &str) -> bool {
+        let is_escaped = has_escape(segment);
+        let is_id = |id: &str| if is_escaped { is_spelling_of(segment, id) } else { id == segment };
+        let number = segment.parse::<i128>().ok().filter(|number| number.to_string() == segment);
+        let is_value = |value: &Value| match value {
+            Value::String(id) => is_id(id),
+            Value::Number(own) => number.is_some() && own.as_i128() == number,
+            _ => false,
+        };
+        self.values(claims).iter().any(is_value) || self.scopes(claims).any(is_id)
+    }
+
+    /// The segment of the claim, or of one of its first elements, that `name` contains without the escapes that it needs.
     pub(crate) fn unescaped_in(&self, name: &str, claims: &Value) -> Option<String> {
-        let claim = self.get(claims)?;
-        let ids = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice).iter().filter_map(Value::as_str);
-        ids.filter(|id| name.contains(id)).map(escape).find(|segment| !name.contains(segment))
+        let ids = self.values(claims).iter().take(HINTED_ELEMENTS_MAX).filter_map(Value::as_str);
+        let mut unescaped = ids.filter(|id| (id.contains('!') || !is_segment(id)) && name.contains(id)).map(escape);
+        unescaped.find(|segment| !name.contains(segment))
     }
 }
 
@@ -95,11 +116,7 @@ impl Segment {
             Segment::Literal(text) => **text == *actual,
             Segment::Wildcard | Segment::NarrowWildcard => true,
             Segment::Claim(_) if actual == WILDCARD => false,
-            Segment::Claim(path) => path.any(claims, |claim| match claim {
-                Value::String(id) => is_spelling_of(actual, id),
-                Value::Number(number) => !number.is_f64() && number.to_string().as_str() == actual,
-                _ => false,
-            }),
+            Segment::Claim(path) => path.has_segment(claims, actual),
         }
     }
 }
@@ -190,14 +207,23 @@ impl ChannelPattern {
     pub(crate) fn is_too_short_for(&self, name: &str, claims: &Value) -> bool {
         self.0.last() == Some(&Segment::NarrowWildcard)
             && segments(name).count() > self.0.len()
-            && self.0.iter().zip(segments(name)).all(|(segment, actual)| segment.matches(actual, claims))
+            && self.matches_start(name, |segment, actual| segment.matches(actual, claims))
     }
 
     #[inline]
     fn matches_by(&self, name: &str, is_match: impl Fn(&Segment, &str) -> bool) -> bool {
         let mut actual = segments(name);
-        self.0.iter().all(|segment| actual.next().is_some_and(|actual| is_match(segment, actual)))
+        let is_placeholder = |segment: &Segment| matches!(segment, Segment::Claim(_));
+        // A placeholder costs as much as its claim has elements, so the rest of the pattern is compared first.
+        let fits = |segment| actual.next().is_some_and(|actual| is_placeholder(segment) || is_match(segment, actual));
+        self.0.iter().all(fits)
             && (actual.next().is_none() || self.0.last() == Some(&Segment::Wildcard))
+            && (!self.has_placeholder() || self.matches_start(name, is_match))
+    }
+
+    /// Compares the segments that both the pattern and the name have.
+    fn matches_start(&self, name: &str, is_match: impl Fn(&Segment, &str) -> bool) -> bool {
+        self.0.iter().zip(segments(name)).all(|(segment, actual)| is_match(segment, actual))
     }
 
     /// The claims in its placeholders.

@@ -51,7 +51,7 @@ impl Audiences {
     }
 
     pub(super) fn check(&self, claims: &Value) -> Result<(), TokenError> {
-        if self.accepted.iter().any(|(path, wanted)| path.any(claims, |claim| claim == wanted)) {
+        if self.accepted.iter().any(|(path, wanted)| path.has(claims, &wanted.as_str().into())) {
             return Ok(());
         }
         let standard = claims.get(STANDARD_CLAIM).filter(|claim| !claim.is_null());

@@ -75,9 +75,7 @@ impl Rules {
 
     /// The claims in the placeholders and conditions.
     pub(super) fn claims(&self) -> impl Iterator<Item = &ClaimPath> {
-        self.0.iter().flat_map(|rule| {
-            rule.channels.iter().flat_map(ChannelPattern::claims).chain(rule.conditions.iter().map(|(path, _)| path))
-        })
+        self.0.iter().flat_map(Rule::claims)
     }
 
     /// Whether an anonymous rule lists the name without a wildcard.
@@ -121,20 +119,25 @@ impl Rule {
         errors.finish(Rule { channels, permissions, conditions, is_anonymous })
     }
 
+    fn claims(&self) -> impl Iterator<Item = &ClaimPath> {
+        self.channels.iter().flat_map(ChannelPattern::claims).chain(self.conditions.iter().map(|(path, _)| path))
+    }
+
     fn applies(&self, name: &str, claims: Option<&Value>) -> bool {
         let Some(claims) = claims.or(self.is_anonymous.then_some(&Value::Null)) else { return false };
         self.channels.iter().any(|pattern| pattern.matches(name, claims)) && self.holds_for(claims)
     }
 
     fn holds_for(&self, claims: &Value) -> bool {
-        self.conditions.iter().all(|(path, wanted)| path.any(claims, |claim| claim == wanted))
+        self.conditions.iter().all(|(path, wanted)| path.has(claims, wanted))
     }
 
     /// The first claim that the token lacks, if only such claims keep the rule from applying.
     fn missing_claim(&self, name: &str, claims: &Value) -> Option<&ClaimPath> {
+        // Most tokens lack nothing, and matching is the expensive part.
+        self.claims().find(|path| path.is_missing(claims))?;
         let pattern = self.channels.iter().find(|pattern| pattern.could_match(name, claims))?;
-        let could_hold =
-            |(path, wanted): &(ClaimPath, Value)| path.is_missing(claims) || path.any(claims, |claim| claim == wanted);
+        let could_hold = |(path, wanted): &(ClaimPath, Value)| path.is_missing(claims) || path.has(claims, wanted);
         if !self.conditions.iter().all(could_hold) {
             return None;
         }
@@ -247,6 +250,9 @@ mod tests {
             assert!(!matches("room:{org}:*", "room:7:a:b", json!({"org": org})), "{org}");
         }
         assert!(!matches("room:{org}", "room:null", json!({})));
+        for (name, expected) in [("room:-7", true), ("room:7", true), ("room:07", false), ("room:+7", false)] {
+            assert_eq!(matches("room:{org}", name, json!({"org": [7, -7]})), expected, "{name}");
+        }
     }
 
     #[test]

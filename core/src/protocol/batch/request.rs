@@ -209,7 +209,9 @@ impl Batch {
         let released = self.order.as_mut().and_then(|order| order.next_released(|pair| self.request.group(pair)));
         let index = released.or_else(|| self.resumed.pop_front()).or_else(|| self.unstarted.next())?;
         let (channel, entry) = self.request.pair(index)?;
-        let (target, mut work) = (target(io, channel), entry.message.payload.len());
+        // The check of a user's rights can visit all their claims.
+        let claims_bytes = self.client.principal.identity().map_or(0, |identity| identity.bytes());
+        let (target, mut work) = (target(io, channel), entry.message.payload.len() + claims_bytes);
         let mut failure = None;
         if let (Some(order), Ok(target)) = (&mut self.order, &target) {
             if released.is_none() && !order.admit(index, target.clone(), entry.message.options.group()) {

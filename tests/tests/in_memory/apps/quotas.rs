@@ -258,3 +258,30 @@ fn the_defaults_apply_in_no_namespace_and_to_names_without_a_channel() {
     }
     assert_eq!(app.request("GET", "/channels/room:absent", API_TOKEN, "", "").status, 404);
 }
+
+#[test]
+fn a_refused_batch_costs_about_the_same_with_a_long_claim() {
+    let patterns = ["team:{teams}:*", "team:{teams}:a:*", "team:{teams}:b:*", "team:{teams}:c:*"];
+    let team = json!({"pattern": "pub-sub", "allow": [{"channels": patterns, "may": "send"}]});
+    let mut app = App::start(&json!({ "team": team }), &[]);
+    let channels = Vec::from_iter((0..1_000).map(|number| format!("team:{0}:{0}:{number}", "z".repeat(60))));
+    let batch = json!({"messages": [{"channels": channels, "data": "x"}]}).to_string();
+    // The fastest of several runs does not depend on the machine's load.
+    let mut cost = |teams: Value| {
+        let token = app.jwt("ada", &json!({ "teams": teams }));
+        let run = |_| {
+            let started = std::time::Instant::now();
+            let conn = app.send("POST", "/messages", &token, "", &batch);
+            app.wait(Duration::from_secs(2));
+            let elapsed = started.elapsed();
+            assert_eq!(body(&app.node.response(conn).unwrap())["data"][999]["status"], 403);
+            elapsed
+        };
+        (0..5).map(run).min().unwrap()
+    };
+    let short = cost(json!(["a"]));
+    for teams in [json!(Vec::from_iter(0..1_200)), json!(vec!["z"; 1_200])] {
+        let long = cost(teams);
+        assert!(long < 10 * short, "{long:?} instead of {short:?}");
+    }
+}
