@@ -180,6 +180,15 @@ pub(crate) struct PartialRetention {
 }
 
 impl PartialRetention {
+    /// Takes omitted limits from `other`.
+    fn inheriting(self, other: Self) -> Self {
+        PartialRetention {
+            size: self.size.or(other.size),
+            ttl_ms: self.ttl_ms.or(other.ttl_ms),
+            bytes: self.bytes.or(other.bytes),
+        }
+    }
+
     fn or(self, default: Retention) -> Retention {
         Retention {
             size: self.size.unwrap_or(default.size),
@@ -232,6 +241,24 @@ impl PartialQueue {
 
     pub(crate) fn dead_letters(&self) -> Option<ChannelText> {
         self.dead_letters.flatten()
+    }
+
+    /// Takes omitted fields from `other`. Its `groupLimit` applies only with its `ordered`, which determines what that limit means.
+    fn inheriting(self, other: Self) -> Self {
+        let has_same_order = self.is_unordered.is_none_or(|own| own == other.is_unordered.unwrap_or_default());
+        PartialQueue {
+            lease_ms: self.lease_ms.or(other.lease_ms),
+            attempts: self.attempts.or(other.attempts),
+            backoff_ms: self.backoff_ms.or(other.backoff_ms),
+            limits: self.limits.inheriting(other.limits),
+            group_limit: self.group_limit.or(other.group_limit.filter(|_| has_same_order)),
+            is_unordered: self.is_unordered.or(other.is_unordered),
+            group_size: self.group_size.or(other.group_size),
+            own_tasks: self.own_tasks.or(other.own_tasks),
+            dead_letters: self.dead_letters.or(other.dead_letters),
+            concurrency: self.concurrency.or(other.concurrency),
+            rate: self.rate.or(other.rate),
+        }
     }
 
     fn or(self, settings: QueueSettings, limits: Retention) -> (QueueSettings, Retention) {
@@ -309,6 +336,21 @@ impl PartialSettings {
         }
     }
 
+    /// Takes omitted settings from a namespace, including the fields of `history` and `queue`.
+    fn inheriting(self, namespace: &Self) -> Self {
+        let limits = namespace.history.flatten().unwrap_or_default();
+        let history = self.history.map(|history| history.map(|own| own.inheriting(limits)));
+        let queue = self.queue.map(|own| own.inheriting(namespace.queue.unwrap_or_default()));
+        PartialSettings { history, queue, ..self }.or(namespace)
+    }
+
+    /// The channel that a `PUT` with these settings has created before 0.13, when its `history` or `queue` replaced the namespace's.
+    pub(crate) fn complete_as_before_0_13(self, namespace: &Self) -> Option<Channel> {
+        let history = namespace.history.filter(|_| self.history.is_none());
+        let queue = namespace.queue.filter(|_| self.queue.is_none());
+        self.complete(Some(&PartialSettings { history, queue, ..*namespace })).ok()
+    }
+
     /// Takes omitted settings from the channel's namespace if it has one, and otherwise from the defaults. The result has no name
     /// and no token yet.
     pub(crate) fn complete(self, namespace: Option<&PartialSettings>) -> Result<Channel, String> {
@@ -325,7 +367,7 @@ impl PartialSettings {
             durable,
             queue,
             shared,
-        } = namespace.map_or(self, |namespace| self.or(namespace));
+        } = namespace.map_or(self, |namespace| self.inheriting(namespace));
         let pattern = pattern.ok_or_else(|| invalid_pattern(None))?;
         let is_work_queue = pattern == Pattern::WorkQueue;
         let queue = is_work_queue.then(|| queue.unwrap_or_default().or(QUEUE_DEFAULT, QUEUE_RETENTION));

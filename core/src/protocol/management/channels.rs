@@ -131,10 +131,23 @@ impl Management {
         name: ChannelName,
     ) -> Result<(), Problem> {
         let catalogue = io.broker.catalogue();
-        let current = catalogue.find(name.as_str()).and_then(|id| catalogue.get(id)).map(|entry| &entry.channel);
+        let id = catalogue.find(name.as_str());
+        let current = id.and_then(|id| catalogue.channel(id));
         let context = Context::new(io.cx.config.send_buffer_bytes_max, current);
         let namespace = io.broker.namespaces().get(name.namespace()).map(|namespace| &namespace.settings);
         let (given, mut settings, feed) = api::put_settings(&request.head.headers, request.body, context, namespace)?;
+        // The request that has created a channel can be repeated after an upgrade.
+        let limits = |channel: &Channel| (channel.history, channel.queue());
+        if let Some(current) = current.filter(|current| limits(current) != limits(&settings))
+            && let Some(former) = namespace.and_then(|namespace| given.complete_as_before_0_13(namespace))
+            && limits(&former) == limits(current)
+        {
+            // If the channel expired now, these settings would create the next one.
+            if id.is_some_and(|id| io.broker.is_fenced(id)) {
+                return Err(CreateError::Unavailable.into());
+            }
+            settings = former;
+        }
         let feed = feed.map(|text| parse_feed(io, request, &text)).transpose()?;
         if let Some(feed) = feed {
             settings = make_feed(settings, &name, feed, given.timeout_ms.is_some())?;

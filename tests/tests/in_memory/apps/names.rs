@@ -515,3 +515,29 @@ fn a_refusal_by_id_does_not_reveal_the_name() {
     let refused = app.call(&mut ada, &json!({"op": "publish", "channel": id, "data": "a"}));
     assert_eq!((&refused[0]["status"], &refused[0]["channel"]), (&json!(403), &json!(id)));
 }
+
+#[test]
+fn omitted_fields_of_history_and_queue_come_from_the_namespace() {
+    let log = json!({"pattern": "pub-sub", "durable": true, "history": {"size": 5_000, "ttl": -1}});
+    let queue = json!({"attempts": 25, "keep": "1d", "ordered": false, "groupLimit": -1});
+    let mut app =
+        App::start(&json!({"log": log, "jobs": {"pattern": "work-queue", "queue": queue}}), &["WRS_DATA_DIR=data"]);
+    for (name, text, field, expected) in [
+        ("log:a", r#"{"history":{"size":50}}"#, "/history/ttl", json!(-1)),
+        ("log:b", r#"{"history":true}"#, "/history/size", json!(5_000)),
+        ("log:c", r#"{"history":{"size":50},"feed":{"channels":["room:*"]}}"#, "/history/ttl", json!(-1)),
+        ("jobs:a", r#"{"queue":{"concurrency":5}}"#, "/queue/attempts", json!(25)),
+        ("jobs:b", r#"{"queue":{"size":5}}"#, "/queue/keep", json!(86_400_000)),
+        ("jobs:c", r#"{"queue":{"ordered":true}}"#, "/queue/attempts", json!(25)),
+    ] {
+        for status in [201, 200] {
+            let response = app.request("PUT", &format!("/channels/{name}"), API_TOKEN, "", text);
+            assert_eq!((response.status, body(&response)["data"].pointer(field)), (status, Some(&expected)), "{text}");
+        }
+    }
+
+    // This is what 0.12 has made of the first request.
+    app.manage("PUT", "/channels/log:old", r#"{"history":{"size":50,"ttl":"7d"}}"#);
+    assert_eq!(app.manage("PUT", "/channels/log:old", r#"{"history":{"size":50}}"#)["history"]["ttl"], 604_800_000);
+    assert_eq!(app.request("PUT", "/channels/log:old", API_TOKEN, "", r#"{"history":{"size":51}}"#).status, 409);
+}
