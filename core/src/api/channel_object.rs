@@ -235,7 +235,9 @@ impl ChannelObject<'_> {
             is_customized: _,
             chosen: _,
             conversion: _,
+            is_postponed: _,
             creator: _,
+            has_left_quota: _,
             feed,
         } = &**channel;
         out.put_slice(b"{\"id\":\"");

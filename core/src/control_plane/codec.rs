@@ -12,7 +12,7 @@ use super::storage_codec;
 use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{Permissions, ScopedToken, ScopedTokenId};
 use crate::base::id::{ChannelId, NodeSession};
-use crate::base::versions::FORMAT_9_SINCE;
+use crate::base::versions::{FORMAT_9_SINCE, UNSEALING_SINCE};
 use crate::model::catalogue::{Command, CreationLimits, Removal};
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
@@ -89,6 +89,7 @@ impl Logged {
             Command::Create { channel, .. } => channel.since(),
             Command::Update { channel, changes_features: true, .. } => channel.since().max(FEATURE_UPDATES_SINCE),
             Command::Update { channel, .. } => channel.since().max(UPDATES_SINCE),
+            Command::Convert { channel, .. } if channel.appends_at_primary() => channel.since().max(UNSEALING_SINCE),
             Command::Convert { channel, .. } => channel.since().max(COPYING_SINCE),
             Command::Replace { channel, .. } => channel.since().max(CONVERSIONS_SINCE),
             Command::Delete { .. } | Command::Reset | Command::Node(_) => FIRST_VERSION,
@@ -572,6 +573,13 @@ pub(super) mod tests {
                 id,
                 &with_history(),
                 Properties { chosen: Chosen::TTL | Chosen::TIMEOUT, ..Properties::clone(&with_history()) }.into(),
+            ),
+            Command::convert(id, &with_history().at_stage(Conversion::SEALED), with_history().unsealed(false)),
+            Command::convert(id, &with_history().at_stage(Conversion::SEALED), with_history().unsealed(true)),
+            Command::update(
+                id,
+                &with_history(),
+                Properties { has_left_quota: true, ..Properties::clone(&with_history()) }.into(),
             ),
             Command::Replace {
                 old: ChannelId::from_bits(9, 4),

@@ -24,6 +24,9 @@
 //! - 0x41: the preceding channel is shared
 //! - 0x42: the preceding channel is customized
 //! - 0x43: the stage of the preceding channel's conversion
+//! - 0x44: the chosen limits of the preceding channel
+//! - 0x45: the conversion of the preceding channel is postponed
+//! - 0x46: the preceding channel has left the quota of its creator
 //! - 0x50: the feed settings of the preceding channel
 //! - 0x60: the options of a webhook of the preceding channel
 //! - 0x70: the state of the durable channels' storage (`StorageState`)
@@ -40,6 +43,7 @@ use super::{Cluster, Directive, State, label, storage_codec};
 use crate::auth::tokens::ScopedToken;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeSession};
+use crate::base::versions::{LEAVING_QUOTA_SINCE, UNSEALING_SINCE};
 use crate::model::catalogue::{Catalogue, Command};
 use crate::model::channel::{Channel, Properties};
 use crate::model::chosen::Chosen;
@@ -71,6 +75,8 @@ const SHARED: u8 = 0x41;
 const CUSTOMIZED: u8 = 0x42;
 const CONVERSION: u8 = 0x43;
 const CHOSEN: u8 = 0x44;
+const POSTPONED: u8 = 0x45;
+const LEFT_QUOTA: u8 = 0x46;
 const FEED: u8 = 0x50;
 /// The options of a webhook of the preceding channel.
 const HOOK_OPTIONS: u8 = 0x60;
@@ -225,7 +231,9 @@ fn put_item(out: &mut BytesMut, id: ChannelId, channel: Option<&Channel>) {
         is_customized,
         chosen,
         conversion,
+        is_postponed,
         creator,
+        has_left_quota,
         feed,
     } = &**channel;
     match base_version(channel) {
@@ -260,6 +268,12 @@ fn put_item(out: &mut BytesMut, id: ChannelId, channel: Option<&Channel>) {
     }
     if *chosen != Chosen::NONE {
         out.put_slice(&[CHOSEN, chosen.bits()]);
+    }
+    if *is_postponed {
+        out.put_u8(POSTPONED);
+    }
+    if *has_left_quota {
+        out.put_u8(LEFT_QUOTA);
     }
     if let Some(feed) = feed {
         out.put_u8(FEED);
@@ -382,6 +396,8 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
                 channels.get_mut(&last?)?.conversion = Some(read_conversion(&mut reader)?);
             }
             CHOSEN if log_version >= CUSTOMIZED_SINCE => channels.get_mut(&last?)?.chosen = read_chosen(&mut reader)?,
+            POSTPONED if log_version >= UNSEALING_SINCE => channels.get_mut(&last?)?.is_postponed = true,
+            LEFT_QUOTA if log_version >= LEAVING_QUOTA_SINCE => channels.get_mut(&last?)?.has_left_quota = true,
             FEED if log_version >= UPDATES_SINCE => read_feed(&mut reader, channels.get_mut(&last?)?)?,
             STORAGE if log_version >= STORAGE_SINCE => state.storage = storage_codec::read_state(&mut reader)?,
             TRAILER => break,

@@ -47,8 +47,8 @@ pub(crate) enum Command {
         /// Whether it changes `presence`, `presenceState` or `closable`, which its log entry shows by its version.
         changes_features: bool,
     },
-    /// Takes a channel in memory to a later stage of its conversion, the last of which is the durable channel. The outcome is
-    /// [`Outcome::Taken`] unless it has the revision and the stage in `base`.
+    /// Takes a channel in memory to a later stage of its conversion, the last of which is the durable channel, or ends the conversion.
+    /// The outcome is [`Outcome::Taken`] unless it has the revision and the stage in `base`.
     Convert {
         id: ChannelId,
         base: (u32, Option<Conversion>),
@@ -304,7 +304,7 @@ impl Catalogue {
             let is_taken = name.is_some_and(|name| self.find(name.as_str()).is_some());
             return if is_taken { Outcome::Taken } else { Outcome::Full };
         }
-        if name.is_some_and(|name| !self.names.insert(name, id, channel.creator)) {
+        if name.is_some_and(|name| !self.names.insert(name, id, channel.counted_creator())) {
             return Outcome::Taken;
         }
         self.index_storage(id, channel);
@@ -351,12 +351,20 @@ impl Catalogue {
             Some(old) if old.channel.revision == base && old.channel.is_same_channel(channel) => {
                 let removed =
                     if old.channel.has_same_presence(channel) { Removed::Nothing } else { Removed::Presence(id) };
-                self.channels.insert(id, Entry { channel: channel.clone(), since: now, created: old.created });
+                self.replace_entry(id, Entry { channel: channel.clone(), since: now, created: old.created });
                 (Outcome::Noted, removed)
             }
             Some(_) => (Outcome::Taken, Removed::Nothing),
             None => (Outcome::Absent, Removed::Nothing),
         }
+    }
+
+    fn replace_entry(&mut self, id: ChannelId, entry: Entry) {
+        let (old, new) = (self.channel(id).and_then(Channel::counted_creator), entry.channel.counted_creator());
+        if let Some(name) = entry.channel.name.as_ref().filter(|_| old != new) {
+            self.names.change_creator(name, old, new);
+        }
+        self.channels.insert(id, entry);
     }
 
     fn convert(
@@ -379,7 +387,7 @@ impl Catalogue {
         self.index_storage(id, new);
         // No message may reach the disk before every node reads from there.
         let created = if new.is_durable() { number } else { created };
-        self.channels.insert(id, Entry { channel: new.clone(), since: now, created });
+        self.replace_entry(id, Entry { channel: new.clone(), since: now, created });
         let removed = match old.history {
             None if new.is_durable() => Removed::Channel(RemovedChannel::of(&old)),
             _ if !old.has_same_presence(new) => Removed::Presence(id),
@@ -425,8 +433,15 @@ impl Catalogue {
         may_be_kept.then(|| self.scoped_tokens.of(id).filter_map(|token| token.until).max())?
     }
 
+    /// Whether webhooks, scoped tokens or changed settings suspend a channel's idle timeout at this Unix time in milliseconds.
+    pub(crate) fn is_kept(&self, id: ChannelId, millis: u64) -> bool {
+        self.is(id, |channel| channel.is_customized)
+            || self.is_kept_by_webhooks(id)
+            || self.kept_by_tokens_until(id).is_some_and(|until| until > millis)
+    }
+
     /// Whether a channel's webhooks suspend its idle timeout. A relay needs the entry of a shared channel for disabled ones too.
-    pub(crate) fn is_kept_by_webhooks(&self, id: ChannelId) -> bool {
+    fn is_kept_by_webhooks(&self, id: ChannelId) -> bool {
         !self.hooks.is_empty()
             && self.is(id, |channel| {
                 let mut hooks = self.hooks.of(id);
@@ -459,7 +474,7 @@ impl Catalogue {
             self.delete_positions(feed);
         }
         if let Some(name) = &channel.name {
-            self.names.remove(name, channel.creator);
+            self.names.remove(name, channel.counted_creator());
         }
         (Outcome::Deleted, Removed::Channel(RemovedChannel::of(&channel)))
     }

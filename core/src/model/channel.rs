@@ -237,13 +237,17 @@ pub(crate) struct Properties {
     pub(crate) revision: u32,
     /// Whether a request has changed its settings, which an expiry would undo. See [`Channel::can_be_kept`].
     pub(crate) is_customized: bool,
-    /// The limits that a `PATCH` has set, while the channel can be converted.
+    /// The limits that a `PATCH` has set while the channel can be converted, and a `timeout` that any request has set.
     pub(crate) chosen: Chosen,
     /// `None` unless the channel is becoming durable.
     pub(crate) conversion: Option<Conversion>,
+    /// Whether the storage had no room for its last conversion. It then serves from memory until the next attempt.
+    pub(crate) is_postponed: bool,
     /// A digest of the user who created it by first use, if its namespace limits the channels per user. For a channel from `PUT`, see
     /// [`Channel::record_durability`].
     pub(crate) creator: Option<NonZeroU64>,
+    /// Whether it no longer counts towards the quota of its creator, because it would have expired unless something had kept it.
+    pub(crate) has_left_quota: bool,
     /// `None` unless the channel is a feed.
     pub(crate) feed: Option<Arc<Feed>>,
 }
@@ -268,7 +272,9 @@ impl Properties {
             is_customized: false,
             chosen: Chosen::NONE,
             conversion: None,
+            is_postponed: false,
             creator: None,
+            has_left_quota: false,
             feed: None,
         }
     }
@@ -310,10 +316,12 @@ impl Channel {
             shared,
             storage,
             revision: _,
-            // Only a channel with a name has these three.
+            // Only a channel with a name has these five.
             is_customized: _,
             chosen: _,
             conversion: _,
+            is_postponed: _,
+            has_left_quota: _,
             creator,
             feed,
         } = &**self;
@@ -373,6 +381,11 @@ impl Channel {
     /// and no later publish can create a channel without a name again.
     pub(crate) fn can_be_kept(&self) -> bool {
         self.name.is_some() && !self.closable
+    }
+
+    /// The creator whose quota it counts towards.
+    pub(crate) fn counted_creator(&self) -> Option<NonZeroU64> {
+        self.creator.filter(|_| !self.has_left_quota)
     }
 
     /// Whether an enabled webhook keeps the channel from expiring. A queue stays only while its webhook has tasks.

@@ -1,4 +1,5 @@
-//! Which limits of a channel in memory a request has chosen. A conversion keeps those, and can raise the others.
+//! Which limits of a named channel a request has chosen. A conversion keeps those, and can raise the others. A chosen `timeout` also
+//! applies after a change of other settings.
 
 use std::ops::BitOr;
 
@@ -20,6 +21,10 @@ impl Chosen {
 
     pub(crate) fn contains(self, limit: Self) -> bool {
         self.0 & limit.0 != 0
+    }
+
+    pub(crate) fn only(self, limits: Self) -> Self {
+        Chosen(self.0 & limits.0)
     }
 
     pub(crate) fn bits(self) -> u8 {

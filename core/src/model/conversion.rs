@@ -46,16 +46,25 @@ impl Channel {
         Chosen::from_bits(u8::try_from(recorded ^ ALLOWS_CONVERSION).ok()?)
     }
 
-    /// Whether `new` can be this channel at a later stage of its conversion.
+    /// Whether `new` can be this channel at a later stage of its conversion, or after that was given up.
     pub(crate) fn may_become(&self, new: &Channel) -> bool {
-        let has_progressed =
-            new.is_durable() || new.conversion.is_some() && new.history.is_some() == self.history.is_some();
+        let is_or_was_sealed = self.conversion.or(new.conversion).is_some();
+        let has_progressed = new.is_durable() || is_or_was_sealed && new.history.is_some() == self.history.is_some();
         self.can_be_converted() && self.has_same_identity(new) && has_progressed
     }
 
     pub(crate) fn at_stage(&self, stage: Conversion) -> Channel {
         let mut channel = self.clone();
         channel.conversion = Some(stage);
+        channel.is_postponed = false;
+        channel
+    }
+
+    /// This channel after its conversion was given up.
+    pub(crate) fn unsealed(&self, is_postponed: bool) -> Channel {
+        let mut channel = self.clone();
+        channel.conversion = None;
+        channel.is_postponed = is_postponed;
         channel
     }
 
@@ -65,7 +74,7 @@ impl Channel {
         let wanted = given.complete(Some(namespace)).ok();
         let properties = match &wanted {
             Some(wanted) if self.is_created_on_use() && self.revision == 0 => {
-                Properties { creator: self.creator, ..Properties::clone(wanted) }
+                Properties { creator: self.creator, has_left_quota: self.has_left_quota, ..Properties::clone(wanted) }
             }
             // A limit that nobody has chosen for this channel must not delete what the namespace now keeps.
             _ => {
@@ -89,8 +98,9 @@ impl Channel {
                     storage: Some(Arc::new(Storage::default())),
                     history: Some(history),
                     timeout_ms,
-                    chosen: Chosen::NONE,
+                    chosen: self.chosen.only(Chosen::TIMEOUT),
                     conversion: None,
+                    is_postponed: false,
                     ..Properties::clone(self)
                 }
             }

@@ -35,7 +35,7 @@ impl Comparison {
     pub(crate) fn difference(&self, channel: &Channel) -> Difference {
         if self.namespace.converts() && channel.can_be_converted() {
             let mut difference = self.difference(&channel.converted(&self.namespace));
-            if !channel.follows_durability() && channel.conversion.is_none() {
+            if channel.is_postponed || !channel.follows_durability() && channel.conversion.is_none() {
                 difference.fields.insert(0, "durable");
             }
             return difference;
@@ -98,6 +98,7 @@ impl PartialSettings {
         let mut new = self.complete(Some(&with_old_features)).or_else(|_| self.complete(Some(&without)))?;
         new.name = old.name.clone();
         new.creator = old.creator;
+        self.record_timeout(&mut new);
         if !new.shared {
             new.token = old.token;
         }

@@ -69,21 +69,27 @@ impl Names {
             true => self.collided.insert(name.clone(), id),
             false => self.by_hash.insert(hash, id),
         };
-        if let Some(creator) = creator {
-            self.created.insert((creator, name.namespace().into()), self.created_by(name.namespace(), creator) + 1);
-        }
+        self.change_creator(name, None, creator);
         self.counts.insert(name.namespace().into(), self.count(name.namespace()) + 1);
         true
     }
 
-    pub(super) fn remove(&mut self, name: &ChannelName, creator: Option<NonZeroU64>) {
-        if let Some(creator) = creator {
+    /// Moves a name from the count of one creator to that of another.
+    pub(super) fn change_creator(&mut self, name: &ChannelName, old: Option<NonZeroU64>, new: Option<NonZeroU64>) {
+        if let Some(creator) = new {
+            self.created.insert((creator, name.namespace().into()), self.created_by(name.namespace(), creator) + 1);
+        }
+        if let Some(creator) = old {
             let key = (creator, name.namespace().into());
             match self.created_by(name.namespace(), creator) {
                 0 | 1 => self.created.remove(&key),
                 count => self.created.insert(key, count - 1),
             };
         }
+    }
+
+    pub(super) fn remove(&mut self, name: &ChannelName, creator: Option<NonZeroU64>) {
+        self.change_creator(name, creator, None);
         self.sorted.remove(name);
         self.collided.remove(name).or_else(|| self.by_hash.remove(&hash_of(name.as_str())));
         match self.count(name.namespace()) {

@@ -540,7 +540,9 @@ impl PartialSettings {
         let storage = old.storage.as_deref().map(|storage| Arc::new(Storage { queue, ..*storage }));
         let (name, revision) = (old.name.clone(), old.revision.saturating_add(1));
         let (token, creator, feed) = (old.token, old.creator, old.feed.clone());
-        let properties = Properties { token, storage, revision, creator, feed, ..Arc::unwrap_or_clone(new.properties) };
+        let (is_postponed, has_left_quota, rest) =
+            (old.is_postponed, old.has_left_quota, Arc::unwrap_or_clone(new.properties));
+        let properties = Properties { token, storage, revision, is_postponed, creator, has_left_quota, feed, ..rest };
         Ok(Channel { name, ..properties.into() })
     }
 
@@ -555,21 +557,48 @@ impl PartialSettings {
         ])
     }
 
-    /// After [`PartialSettings::update`] has made `new` from `old`: whether the channel must no longer expire, because that would undo the
-    /// request. One that has a `timeout`, or takes the settings of the namespace, asks for an expiry.
-    pub(crate) fn customizes(&self, new: &Channel, old: &Channel, inherits: bool) -> bool {
-        let has_changes = old.is_customized || *self != Self::default();
+    /// Records in a new channel whether these settings have its `timeout`.
+    pub(crate) fn record_timeout(&self, new: &mut Channel) {
+        if self.timeout_ms.is_some() && new.name.is_some() && !new.shared {
+            new.chosen = Chosen::TIMEOUT;
+        }
+    }
+
+    /// After [`PartialSettings::update`] has made `new` from `old`: the limits that requests have chosen, as far as they still matter.
+    pub(crate) fn chosen_after(&self, new: &Channel, old: &Channel, inherits: bool) -> Chosen {
+        let chosen = self.chosen_limits() | if inherits { Chosen::NONE } else { old.chosen };
+        match new.name {
+            _ if new.can_be_converted() => chosen,
+            Some(_) if !new.shared => chosen.only(Chosen::TIMEOUT),
+            _ => Chosen::NONE,
+        }
+    }
+
+    /// After [`PartialSettings::update`] has made `new` from `old`: whether the channel must no longer expire, because its next use
+    /// would create it with other settings. A `timeout` from any request asks for an expiry.
+    pub(crate) fn customizes(
+        &self,
+        new: &Channel,
+        old: &Channel,
+        namespace: Option<&Self>,
+        send_buffer_max: usize,
+    ) -> bool {
+        let has_changes = old.is_customized || *self != Self::default() && !old.chosen.contains(Chosen::TIMEOUT);
         let can_expire = new.timeout_ms.is_some() && !new.shared;
-        has_changes && !inherits && self.timeout_ms.is_none() && can_expire && new.can_be_kept()
+        let on_use = namespace.and_then(|own| Self::default().complete(Some(own)).ok());
+        let differs = on_use.is_none_or(|on_use| !on_use.differences(new, send_buffer_max).is_empty());
+        has_changes && differs && self.timeout_ms.is_none() && can_expire && new.can_be_kept()
     }
 
     /// After [`PartialSettings::update`] has made `new` from `old`: raises a timeout that nobody has set to the `ttl` that is given.
     ///
-    /// The catalogue does not record who has chosen a timeout. One counts as set if the request or the channel's `namespace` has it,
-    /// or if no default explains it.
+    /// A timeout counts as set if a request or the channel's `namespace` has it. Not all requests are recorded, so it also does if no
+    /// default explains it.
     pub(crate) fn raise_timeout(&self, new: &mut Channel, old: &Channel, namespace: Option<&PartialSettings>) {
         let gives_ttl = self.history.flatten().is_some_and(|history| history.ttl_ms.is_some());
-        let is_set = self.timeout_ms.is_some() || namespace.is_some_and(|own| own.timeout_ms == Some(new.timeout_ms));
+        let is_set = self.timeout_ms.is_some()
+            || new.chosen.contains(Chosen::TIMEOUT)
+            || namespace.is_some_and(|own| own.timeout_ms == Some(new.timeout_ms));
         let Some(timeout_ms) = new.timeout_ms.filter(|_| gives_ttl && !is_set && !new.is_durable()) else { return };
         let base = base_timeout_ms(namespace);
         let on_use = namespace.and_then(|own| Self::default().complete(Some(own)).ok());

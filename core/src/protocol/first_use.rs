@@ -35,13 +35,11 @@ impl From<CreateError> for Problem {
                 unavailable(detail).coded(ErrorCode::TooManyChannels)
             }
             CreateError::UserFull => Problem::too_many(
-                "This user has created too many channels in the namespace (its setting \"maxChannelsPerUser\"). Webhooks \
-                 keep some from expiring.",
+                "This user has created too many channels in the namespace (its setting \"maxChannelsPerUser\").",
                 RETRY_AFTER,
             )
             .coded(ErrorCode::TooManyChannels),
-            CreateError::CatalogueFull => unavailable(CATALOGUE_FULL)
-                .coded(ErrorCode::TooManyChannels),
+            CreateError::CatalogueFull => unavailable(CATALOGUE_FULL).coded(ErrorCode::TooManyChannels),
             CreateError::TooOften => Problem::too_many(
                 "This address is creating channels too fast (WRS_MAX_CREATE_RATE). Retry later.",
                 RETRY_AFTER,

@@ -17,6 +17,7 @@ use super::versions::{
 use crate::auth::admission::TokenHash;
 use crate::auth::channel_pattern::ChannelPattern;
 use crate::base::id::ChannelId;
+use crate::base::versions::{LEAVING_QUOTA_SINCE, UNSEALING_SINCE};
 use crate::model::channel::{
     Channel, ChannelText, Conversion, Properties, QueueFeatures, QueueSettings, Retention, Slow, Storage,
 };
@@ -56,7 +57,9 @@ impl Channel {
             is_customized,
             chosen,
             conversion,
+            is_postponed,
             creator,
+            has_left_quota,
             feed,
         } = &**self;
         let requirements = [
@@ -72,6 +75,8 @@ impl Channel {
             (self.queue_features().is_some_and(QueueFeatures::needs_format_7), FORMAT_7_SINCE),
             (*is_customized || *chosen != Chosen::NONE, CUSTOMIZED_SINCE),
             (conversion.is_some(), COPYING_SINCE),
+            (*is_postponed, UNSEALING_SINCE),
+            (*has_left_quota, LEAVING_QUOTA_SINCE),
         ];
         requirements.into_iter().filter(|(is_used, _)| *is_used).map(|(_, since)| since).fold(pattern.since(), u8::max)
     }
@@ -256,8 +261,11 @@ const IS_SHARED: u8 = 8;
 const IS_CUSTOMIZED: u8 = 16;
 const HAS_CONVERSION: u8 = 32;
 const HAS_CHOSEN: u8 = 64;
-const KNOWN_PARTS: u8 =
-    HAS_STORAGE_SETTINGS | HAS_FEED | HAS_PRESENCE_STATE | IS_SHARED | IS_CUSTOMIZED | HAS_CONVERSION | HAS_CHOSEN;
+/// The last part is a byte with the following bits.
+const HAS_FLAGS: u8 = 128;
+const IS_POSTPONED: u8 = 1;
+const HAS_LEFT_QUOTA: u8 = 2;
+const KNOWN_FLAGS: u8 = IS_POSTPONED | HAS_LEFT_QUOTA;
 
 /// Writes all parts, for entries that only version 7 can read.
 pub(crate) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
@@ -279,16 +287,20 @@ pub(crate) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
         is_customized,
         chosen,
         conversion,
+        is_postponed,
         creator: _,
+        has_left_quota,
         feed,
     } = &**channel;
+    let flags = u8::from(*is_postponed) * IS_POSTPONED + u8::from(*has_left_quota) * HAS_LEFT_QUOTA;
     let parts = u8::from(channel.has_storage_settings()) * HAS_STORAGE_SETTINGS
         + u8::from(feed.is_some()) * HAS_FEED
         + u8::from(*presence_state) * HAS_PRESENCE_STATE
         + u8::from(*shared) * IS_SHARED
         + u8::from(*is_customized) * IS_CUSTOMIZED
         + u8::from(conversion.is_some()) * HAS_CONVERSION
-        + u8::from(*chosen != Chosen::NONE) * HAS_CHOSEN;
+        + u8::from(*chosen != Chosen::NONE) * HAS_CHOSEN
+        + u8::from(flags != 0) * HAS_FLAGS;
     out.put_slice(&[base_version(channel), parts]);
     put_channel(out, id, channel);
     put_attributes(out, channel);
@@ -305,11 +317,14 @@ pub(crate) fn put_whole(out: &mut BytesMut, id: ChannelId, channel: &Channel) {
     if *chosen != Chosen::NONE {
         out.put_u8(chosen.bits());
     }
+    if flags != 0 {
+        out.put_u8(flags);
+    }
 }
 
 pub(crate) fn read_whole(reader: &mut Reader) -> Option<(ChannelId, Channel)> {
     let since = reader.u8()?;
-    let parts = reader.u8().filter(|parts| parts & !KNOWN_PARTS == 0)?;
+    let parts = reader.u8()?;
     let (id, mut channel) = read_channel(reader, since)?;
     read_attributes(reader, &mut channel)?;
     channel.presence_state = parts & HAS_PRESENCE_STATE != 0;
@@ -327,6 +342,11 @@ pub(crate) fn read_whole(reader: &mut Reader) -> Option<(ChannelId, Channel)> {
     }
     if parts & HAS_CHOSEN != 0 {
         channel.chosen = read_chosen(reader)?;
+    }
+    if parts & HAS_FLAGS != 0 {
+        let flags = reader.u8().filter(|flags| *flags != 0 && flags & !KNOWN_FLAGS == 0)?;
+        channel.is_postponed = flags & IS_POSTPONED != 0;
+        channel.has_left_quota = flags & HAS_LEFT_QUOTA != 0;
     }
     Some((id, channel))
 }

@@ -43,6 +43,8 @@ pub(in crate::broker) enum Proposer {
     Adapter(Tag),
     /// The deletion of an unused channel.
     Expiry(ChannelId),
+    /// An unused channel that is kept leaves the quota of its creator.
+    QuotaRelease(ChannelId),
     /// The webhook is deleted or disabled because of its endpoint's responses.
     Webhook(ChannelId, HookId),
     /// On shard 0: a change of the partition's record.

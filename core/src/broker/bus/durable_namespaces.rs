@@ -2,6 +2,8 @@
 //!
 //! Such a channel is *due* for conversion if it follows its namespace, and stays so once it is sealed. Until it is converted, this shard
 //! refuses publishes that ask for a receipt, and requests to its name wait. `channels/conversions` and `channels/open` seal the channels.
+//!
+//! A channel for which the storage had no room is *postponed*. It is not due, so it serves from memory until it is sealed again.
 
 use crate::base::id::ChannelId;
 use crate::base::name_table::NameTable;
@@ -35,7 +37,7 @@ impl DurableNamespaces {
     }
 
     fn converts(&self, channel: &Channel) -> bool {
-        let name = channel.name.as_ref().filter(|_| channel.follows_durability());
+        let name = channel.name.as_ref().filter(|_| channel.follows_durability() && !channel.is_postponed);
         name.is_some_and(|name| self.names.get(name.namespace()).is_some())
     }
 }

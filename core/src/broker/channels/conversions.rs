@@ -1,8 +1,8 @@
 //! Converts in-memory channels to durable ones in the background, after their namespace has got `durable = true`.
 //! A channel that awaits this is [due](crate::broker::bus::durable_namespaces). A *pass* visits all channels of those namespaces.
 //!
-//! The pass only *seals* each channel, and its owner then copies it (`copies`). A failure leaves a channel converted, sealed or due, so a
-//! new pass needs no record of the previous one. The pass runs on shard 0 of the oldest live node.
+//! The pass only *seals* each channel, and its owner then copies it (`copies`). A failure leaves a channel converted, sealed, due or
+//! postponed, so a new pass needs no record of the previous one. The pass runs on shard 0 of the oldest live node.
 
 use std::time::Duration;
 
@@ -21,6 +21,8 @@ use crate::model::name::ChannelName;
 const STEP_CHANNELS: usize = 256;
 /// The pause before the pass starts again after a proposal has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The time from a conversion that has found no room to the next pass. Each attempt briefly holds up the channel's requests.
+const POSTPONEMENT: Duration = Duration::from_secs(60);
 /// How often a pass that waits looks at the number of sealed channels.
 const WAIT_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -31,6 +33,8 @@ pub(in crate::broker) struct Conversions {
     /// The last channel that was examined in the namespace in progress.
     after: Option<ChannelName>,
     paused_until: Time,
+    /// When the next pass starts, if a channel was postponed since the start of the last one.
+    next_pass: Option<Time>,
     proposals: usize,
     timer: Option<Time>,
 }
@@ -62,7 +66,17 @@ impl Conversions {
         let names = bus.common.durable_namespaces.names().filter(|name| runs && bus.catalogue.namespace_len(name) > 0);
         self.remaining = names.map(str::to_owned).collect();
         self.after = None;
+        self.next_pass = None;
         self.set_timer(bus);
+    }
+
+    pub(in crate::broker) fn on_unsealed(&mut self, bus: &mut Bus, id: ChannelId) {
+        // Without a postponement, the namespace may have become durable again meanwhile.
+        self.on_channel_created(bus, id);
+        if bus.catalogue.is(id, |channel| channel.is_postponed) {
+            self.next_pass.get_or_insert(bus.now + POSTPONEMENT);
+            self.set_timer(bus);
+        }
     }
 
     /// The creation may have been proposed before the namespace became durable.
@@ -83,12 +97,15 @@ impl Conversions {
 
     pub(in crate::broker) fn on_timer(&mut self, bus: &mut Bus, control: &mut ControlRequests) {
         self.timer = None;
+        if self.remaining.is_empty() && self.next_pass.is_some_and(|at| at <= bus.now) {
+            return self.restart(bus);
+        }
         let (catalogue, count) = (bus.catalogue, bus.scaled(STEP_CHANNELS));
         if catalogue.converting().len() >= count {
             self.paused_until = bus.now + WAIT_INTERVAL;
             return self.set_timer(bus);
         }
-        let Some(namespace) = self.remaining.last() else { return };
+        let Some(namespace) = self.remaining.last() else { return self.set_timer(bus) };
         let channels: Vec<_> = catalogue.names(Some(namespace), self.after.as_ref()).take(count).collect();
         self.after = channels.last().filter(|_| channels.len() == count).map(|(name, _)| (*name).clone());
         if self.after.is_none() {
@@ -96,7 +113,9 @@ impl Conversions {
         }
         for (_, id) in channels {
             // Only a change of the members can remove an obstacle, and that starts a new pass.
-            if let Some(Ok(command)) = seal_if_due(bus, id) {
+            let postponed = catalogue.channel(id).filter(|channel| channel.is_postponed);
+            if let Some(Ok(command)) = postponed.map(|channel| seal(bus, id, channel)).or_else(|| seal_if_due(bus, id))
+            {
                 self.proposals += 1;
                 control.propose(bus, Proposer::Conversion, command, None);
             }
@@ -105,8 +124,8 @@ impl Conversions {
     }
 
     fn set_timer(&mut self, bus: &mut Bus) {
-        let can_continue = !self.remaining.is_empty() && self.proposals == 0;
-        let at = can_continue.then(|| self.paused_until.max(next_iteration(bus.now)));
+        let at = if self.remaining.is_empty() { self.next_pass } else { Some(self.paused_until) };
+        let at = at.filter(|_| self.proposals == 0).map(|at| at.max(next_iteration(bus.now)));
         bus.set_timer(&mut self.timer, Timer::Conversions, at);
     }
 }

@@ -4,15 +4,20 @@
 //! An *attempt* registers a new storage key in the catalogue, writes the history to that key part by part, and proposes the durable channel.
 //! Until then, memory is the history's only store. After a failure or in a new epoch, the owner therefore simply starts another attempt, and
 //! the catalogue has the data of the abandoned one deleted.
+//!
+//! If the storage has no room, or the namespace is no longer durable, the attempt *unseals* the channel instead, which stays in memory.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use wrs_storage::protocol::Refusal;
+
 use crate::base::allowance::next_iteration;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::time::{Time, earlier};
+use crate::base::versions::UNSEALING_SINCE;
 use crate::broker::bus::control::{ControlRequests, Proposer};
 use crate::broker::bus::{Bus, Timer};
 use crate::broker::store::{CopyProgress, Destination, HistoryStore};
@@ -40,7 +45,7 @@ enum Stage {
     Ready(CopyProgress),
     /// The store has this much once it has confirmed the current part.
     Writing(CopyProgress),
-    /// The durable channel is proposed.
+    /// The resulting channel is proposed.
     Finishing,
 }
 
@@ -50,7 +55,7 @@ struct Attempt {
     started: Time,
     /// The channel at the stage of this attempt, and as it will be afterwards.
     sealed: Channel,
-    durable: Channel,
+    result: Channel,
     stage: Stage,
 }
 
@@ -61,13 +66,23 @@ pub(in crate::broker) struct Copies {
     waiting: Vec<ChannelId>,
     attempts: BoxedMap<ChannelId, Attempt>,
     paused_until: Time,
+    /// Limits the warnings about failures.
+    quiet_until: Time,
     timer: Option<Time>,
 }
 
-/// The namespace may have been edited again since the channel was sealed, but there is no way back.
+fn namespace_settings(namespaces: &Namespaces, channel: &Channel) -> Option<PartialSettings> {
+    Some(namespaces.get(channel.name.as_ref()?.namespace())?.settings)
+}
+
+/// Whether the namespace of a sealed channel was edited again, and is not durable. An absent namespace says nothing about that.
+fn is_undone(bus: &Bus, namespaces: &Namespaces, channel: &Channel) -> bool {
+    namespace_settings(namespaces, channel).is_some_and(|settings| !settings.converts())
+        && bus.all_support(UNSEALING_SINCE)
+}
+
 fn durable_channel(namespaces: &Namespaces, channel: &Channel, key: NonZeroU64) -> Channel {
-    let namespace = channel.name.as_ref().and_then(|name| namespaces.get(name.namespace()));
-    let settings = namespace.map(|namespace| namespace.settings).filter(PartialSettings::converts);
+    let settings = namespace_settings(namespaces, channel).filter(PartialSettings::converts);
     let mut durable = channel.converted(&settings.unwrap_or_else(PartialSettings::only_durable));
     if let Some(storage) = &mut durable.storage {
         Arc::make_mut(storage).key = key.get();
@@ -76,9 +91,12 @@ fn durable_channel(namespaces: &Namespaces, channel: &Channel, key: NonZeroU64) 
 }
 
 impl Copies {
-    /// Call it whenever an epoch opens.
-    pub(in crate::broker) fn restart(&mut self, bus: &mut Bus) {
-        self.attempts.retain(|_, attempt| attempt.epoch == bus.epoch());
+    /// Call it whenever an epoch opens, or the namespaces have changed.
+    pub(in crate::broker) fn restart(&mut self, bus: &mut Bus, namespaces: &Namespaces) {
+        self.attempts.retain(|_, attempt| {
+            let is_wanted = attempt.stage == Stage::Finishing || !is_undone(bus, namespaces, &attempt.sealed);
+            attempt.epoch == bus.epoch() && is_wanted
+        });
         self.waiting.clear();
         for (id, ()) in bus.catalogue.converting().iter() {
             self.on_sealed(bus, *id);
@@ -107,6 +125,14 @@ impl Copies {
             let room = bus.scaled(ATTEMPTS_MAX).saturating_sub(self.attempts.len());
             let is_started = |id: &mut ChannelId| match (catalogue.channel(*id), store.destination(bus, *id)) {
                 _ if self.attempts.contains_key(id) => true,
+                (Some(channel), _) if is_undone(bus, namespaces, channel) => {
+                    let (sealed, result) = (channel.clone(), channel.unsealed(false));
+                    let mut attempt =
+                        Attempt { epoch: bus.epoch(), started: bus.now, sealed, result, stage: Stage::Finishing };
+                    attempt.finish(bus, control, *id);
+                    self.attempts.insert(*id, attempt);
+                    true
+                }
                 (Some(channel), Some(destination)) => {
                     self.attempts.insert(*id, Attempt::start(bus, control, namespaces, (*id, channel), destination));
                     true
@@ -133,7 +159,7 @@ impl Copies {
         if store.has_unconfirmed_records(id) && bus.now < attempt.started + FEED_WAIT {
             return self.wake_at(bus, bus.now + WAIT_INTERVAL);
         }
-        match store.copy_part(bus, id, &attempt.durable, progress) {
+        match store.copy_part(bus, id, &attempt.result, progress) {
             Some(next) => attempt.stage = Stage::Writing(next),
             None => self.abandon(bus, id),
         }
@@ -144,30 +170,46 @@ impl Copies {
         let Some(attempt) = self.attempt(id, key) else { return };
         match (attempt.stage, outcome) {
             (Stage::Registering, Outcome::Noted) => attempt.stage = Stage::Ready(CopyProgress::Nothing),
-            (Stage::Finishing, Outcome::Noted) => _ = self.attempts.remove(&id),
+            (Stage::Finishing, Outcome::Noted) => {
+                self.attempts.remove(&id);
+                // An unsealed channel may have been sealed again.
+                if bus.catalogue.is_converting(id) {
+                    self.on_sealed(bus, id);
+                }
+            }
             _ => self.abandon(bus, id),
         }
         self.wake_at(bus, bus.now);
     }
 
     /// Handles `StoreEvent::Copied`.
-    pub(in crate::broker) fn on_copied(&mut self, bus: &mut Bus, id: ChannelId, key: u64, error: Option<StorageError>) {
+    pub(in crate::broker) fn on_copied(
+        &mut self,
+        bus: &mut Bus,
+        control: &mut ControlRequests,
+        id: ChannelId,
+        key: u64,
+        error: Option<StorageError>,
+    ) {
         let Some(attempt) = self.attempt(id, key) else { return };
         match (attempt.stage, error) {
             (Stage::Writing(progress), None) => attempt.stage = Stage::Ready(progress),
-            (_, Some(error)) => {
-                if bus.now >= self.paused_until {
-                    bus.report(Event::ConversionFailed { channel: id, reason: error.reason().to_owned() });
-                }
-                self.abandon(bus, id);
+            (_, Some(StorageError::Refused(Refusal::StorageFull))) if bus.all_support(UNSEALING_SINCE) => {
+                attempt.result = attempt.sealed.unsealed(true);
+                attempt.finish(bus, control, id);
             }
+            (_, Some(_)) => self.abandon(bus, id),
             (stage, None) => debug_assert!(false, "no part is written at {stage:?}"),
+        }
+        if let Some(error) = error.filter(|_| bus.now >= self.quiet_until) {
+            self.quiet_until = bus.now + RETRY_DELAY;
+            bus.report(Event::ConversionFailed { channel: id, reason: error.reason().to_owned() });
         }
         self.wake_at(bus, bus.now);
     }
 
     fn attempt(&mut self, id: ChannelId, key: u64) -> Option<&mut Attempt> {
-        self.attempts.get_mut(&id).filter(|attempt| attempt.durable.storage_key() == Some(key))
+        self.attempts.get_mut(&id).filter(|attempt| attempt.key() == key)
     }
 
     fn abandon(&mut self, bus: &mut Bus, id: ChannelId) {
@@ -192,8 +234,8 @@ impl Attempt {
         (id, channel): (ChannelId, &Channel),
         Destination { key, has_data }: Destination,
     ) -> Self {
-        let (sealed, durable) = (channel.clone(), durable_channel(namespaces, channel, key));
-        let mut attempt = Attempt { epoch: bus.epoch(), started: bus.now, sealed, durable, stage: Stage::Registering };
+        let (sealed, result) = (channel.clone(), durable_channel(namespaces, channel, key));
+        let mut attempt = Attempt { epoch: bus.epoch(), started: bus.now, sealed, result, stage: Stage::Registering };
         if has_data {
             attempt.sealed = channel.at_stage(Conversion::copying(key));
             control.propose(
@@ -208,9 +250,14 @@ impl Attempt {
         attempt
     }
 
+    /// The storage key, or 0 if the attempt unseals the channel.
+    fn key(&self) -> u64 {
+        self.result.storage_key().unwrap_or_default()
+    }
+
     fn finish(&mut self, bus: &mut Bus, control: &mut ControlRequests, id: ChannelId) {
         self.stage = Stage::Finishing;
-        let proposer = Proposer::Copy(id, self.durable.storage_key().unwrap_or_default());
-        control.propose(bus, proposer, Command::convert(id, &self.sealed, self.durable.clone()), None);
+        let proposer = Proposer::Copy(id, self.key());
+        control.propose(bus, proposer, Command::convert(id, &self.sealed, self.result.clone()), None);
     }
 }

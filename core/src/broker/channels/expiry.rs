@@ -1,5 +1,6 @@
 //! The idle timeout of channels. Each channel's *owner*, one shard in the cluster, has its timer. When that fires, an *expiry* starts:
-//! the owner checks the last use with the other shards, and has the channel deleted if it is still unused.
+//! the owner checks the last use with the other shards, and has the channel deleted if it is still unused. A channel that is
+//! [kept](usage::is_kept) only leaves the quota of its creator then.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,8 +9,11 @@ use crate::base::allowance::next_iteration;
 use crate::base::id::ChannelId;
 use crate::base::lookup_map::LookupMap;
 use crate::base::time::{Time, earlier};
+use crate::base::versions::LEAVING_QUOTA_SINCE;
 use crate::broker::bus::{Bus, Timer};
 use crate::broker::directory::usage;
+use crate::model::catalogue::Command;
+use crate::model::channel::Channel;
 
 /// If the cluster has failed to delete an idle channel, it is checked again after this pause.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -110,8 +114,25 @@ pub(in crate::broker) fn start(bus: &mut Bus, channel: ChannelId) {
 /// When a channel times out. `active` is its last use on other shards.
 pub(in crate::broker) fn deadline(bus: &Bus, channel: ChannelId, active: Time) -> Option<Time> {
     let timeout = bus.catalogue.channel(channel).and_then(usage::timeout)?;
-    let active = active.max(usage::local_activity(bus, channel).active);
+    let active = match usage::is_kept(bus, channel) && counted(bus, channel).is_none() {
+        true => bus.now,
+        false => active.max(usage::local_activity(bus, channel).active),
+    };
     Some(active + timeout).filter(|deadline| *deadline < Time::MAX)
+}
+
+/// The channel, if it is in the quota of a user and can leave that.
+fn counted<'b>(bus: &'b Bus, channel: ChannelId) -> Option<&'b Channel> {
+    let is_counted = |channel: &&Channel| channel.is_created_on_use() && channel.counted_creator().is_some();
+    bus.catalogue.channel(channel).filter(is_counted).filter(|_| bus.all_support(LEAVING_QUOTA_SINCE))
+}
+
+/// The change that takes the place of the deletion if a channel that has timed out is kept.
+pub(in crate::broker) fn quota_release(bus: &Bus, id: ChannelId) -> Option<Command> {
+    let old = counted(bus, id).filter(|_| usage::is_kept(bus, id))?;
+    let mut new = old.clone();
+    new.has_left_quota = true;
+    Some(Command::update(id, old, new))
 }
 
 /// Returns whether the channel's [`deadline`] had passed at `at`. Otherwise its timer is armed again.

@@ -148,6 +148,7 @@ impl Multicasts {
             let directory = bus.membership().directory(channel);
             let is_primary = is_open && bus.membership().owner_address(channel) == Some((from.session, directory));
             let batch = Batch { from, key, frames };
+            let is_primary = is_primary && !bus.router.outgoing.has_reservations(channel);
             let part = if is_primary {
                 let frames = batch.frames.clone();
                 let (number, confirmed) = bus.router.outgoing.add(channel, batch);

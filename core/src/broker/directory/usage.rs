@@ -187,20 +187,19 @@ pub(in crate::broker) fn last_use(bus: &Bus, channel: ChannelId) -> Option<Time>
     if is_kept_by_publishers(bus, channel) {
         return Some(bus.now);
     }
-    if bus.catalogue.is_kept_by_webhooks(channel) {
-        return Some(bus.now);
-    }
-    if bus.catalogue.is(channel, |channel| channel.is_customized) {
-        return Some(bus.now);
-    }
     let known = bus.router.table.last_use(channel).map(|known| with_unreported_uses(bus, channel, known));
     known.max(last_use_by_tokens(bus, channel))
 }
 
-/// A scoped token with a `ttl` uses its channel until it expires.
+/// The countdown starts again when the last scoped token with a `ttl` has expired.
 fn last_use_by_tokens(bus: &Bus, channel: ChannelId) -> Option<Time> {
     let until = bus.catalogue.kept_by_tokens_until(channel)?;
-    Some(bus.now - Duration::from_millis(bus.millis().saturating_sub(until)))
+    Some(bus.now - Duration::from_millis(bus.millis().checked_sub(until)?))
+}
+
+/// Whether a channel must not be deleted, however long it has been unused. Every shard knows that from the catalogue.
+pub(in crate::broker) fn is_kept(bus: &Bus, channel: ChannelId) -> bool {
+    bus.catalogue.is_kept(channel, bus.millis())
 }
 
 /// This shard's subscribers of a channel, and its last use. The creation or a change of the channel counts as one.

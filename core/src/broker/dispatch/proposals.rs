@@ -7,6 +7,7 @@ use crate::broker::Broker;
 use crate::broker::bus::control::{Proposal, Proposer};
 use crate::broker::bus::interface::Notification;
 use crate::broker::bus::reservations::Resource;
+use crate::broker::channels::expiry;
 use crate::context::Cx;
 use crate::model::catalogue::Outcome;
 use crate::peer_message::Ticket;
@@ -63,6 +64,10 @@ impl Broker {
                 }
                 Proposer::Storage => self.store.partition_mut().on_settled(bus, outcome == Outcome::Noted),
                 Proposer::Expiry(channel) => expiries.push((channel, outcome)),
+                Proposer::QuotaRelease(channel) => {
+                    let next_check = Some(expiry::retry_time(bus.now));
+                    self.requests.expiries.on_ended(bus, vec![(channel, next_check)])
+                }
                 Proposer::Webhook(..) if outcome == Outcome::Hooked => {}
                 Proposer::Webhook(channel, id) => self.webhooks.retry(bus, channel, id),
             }

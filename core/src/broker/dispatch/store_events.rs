@@ -53,7 +53,9 @@ impl Broker {
                 self.with_unused(cx, |unused, bus, parts| unused.on_closed(bus, parts, ticket, channel, is_closed));
                 self.session.fencing.advance(&mut self.shared.bus(cx));
             }
-            StoreEvent::Copied(channel, key, error) => self.changes.copies.on_copied(bus, channel, key, error),
+            StoreEvent::Copied(channel, key, error) => {
+                self.changes.copies.on_copied(bus, &mut self.requests.control, channel, key, error)
+            }
             StoreEvent::MayDeliver(channel) => {
                 self.webhooks.open(bus, &mut self.store, channel);
                 self.session.feeds.on_backlog(bus);

@@ -46,6 +46,7 @@ struct Backlog {
     batches: VecDeque<(u64, Option<Batch>)>,
     /// The number of this backlog's first batch. Reservations with lower numbers were dropped.
     since: u64,
+    reservations: usize,
     bytes: usize,
 }
 
@@ -100,7 +101,8 @@ impl Outgoing {
         batch: Batch,
         copied_bytes: usize,
     ) -> NumberedBatch {
-        let (number, _) = self.charge(channel, batch.frames.len() + copied_bytes);
+        let (number, backlog) = self.charge(channel, batch.frames.len() + copied_bytes);
+        backlog.reservations += 1;
         NumberedBatch { channel, number, batch, copied_bytes }
     }
 
@@ -126,6 +128,7 @@ impl Outgoing {
             return false;
         };
         let bytes = BATCH_OVERHEAD + batch.frames.len() + copied_bytes;
+        backlog.reservations -= 1;
         backlog.bytes -= bytes;
         self.bytes -= bytes;
         if backlog.bytes == 0 {
@@ -163,7 +166,31 @@ impl Outgoing {
         let at = backlog.batches.binary_search_by_key(&number, |(number, _)| *number).ok()?;
         let batch = backlog.batches.get_mut(at)?.1.take()?;
         while backlog.batches.pop_front_if(|(_, batch)| batch.is_none()).is_some() {}
+        backlog.reservations += 1;
         Some(NumberedBatch { channel, number, batch, copied_bytes: 0 })
+    }
+
+    /// The inverse of [`Outgoing::take_back`]. Returns false if the reservation was dropped.
+    pub(in crate::broker) fn put_back(&mut self, reserved: NumberedBatch) -> bool {
+        let NumberedBatch { channel, number, batch, copied_bytes } = reserved;
+        let Some(backlog) = self.backlogs.get_mut(&channel).filter(|backlog| backlog.since <= number) else {
+            return false;
+        };
+        backlog.reservations -= 1;
+        backlog.bytes -= copied_bytes;
+        self.bytes -= copied_bytes;
+        let at = backlog.batches.partition_point(|(other, _)| *other < number);
+        match backlog.batches.get_mut(at) {
+            Some((other, place)) if *other == number => *place = Some(batch),
+            _ => backlog.batches.insert(at, (number, Some(batch))),
+        }
+        true
+    }
+
+    /// Returns whether this shard's store has batches of the channel.
+    #[inline]
+    pub(in crate::broker) fn has_reservations(&self, channel: ChannelId) -> bool {
+        self.bytes > 0 && self.backlogs.get(&channel).is_some_and(|backlog| backlog.reservations > 0)
     }
 
     /// Returns all unconfirmed batches, in order per channel.

@@ -69,6 +69,7 @@ impl Broker {
             (Command::Create { id, channel, .. }, Outcome::Created) => self.on_channel_created(cx, *id, channel),
             (Command::Update { id, .. }, Outcome::Noted) => self.on_channel_updated(cx, *id),
             (Command::Convert { id, channel, .. }, Outcome::Noted) => match removed {
+                _ if channel.appends_at_primary() => self.on_channel_unsealed(cx, *id, channel),
                 _ if !channel.is_durable() => self.on_channel_sealed(cx, *id),
                 Some(removed) => self.on_channel_replaced(cx, (*id, removed), (*id, channel)),
                 None => self.on_history_moved(cx, *id, channel),

@@ -15,21 +15,34 @@ impl Broker {
         let durable = self.settings.namespaces.durable_histories().filter(|_| has_same_namespaces != Some(false));
         bus.common.durable_namespaces = DurableNamespaces::new(durable, has_same_namespaces == Some(true));
         self.changes.conversions.restart(bus);
-        self.changes.copies.restart(bus);
+        self.changes.copies.restart(bus, &self.settings.namespaces);
     }
 
-    /// From now on, this shard holds the channel's new batches until it is durable.
+    /// From now on, this shard holds the channel's new batches until it is durable or unsealed.
     pub(super) fn on_channel_sealed(&mut self, cx: &mut Cx, id: ChannelId) {
         let bus = &mut self.shared.bus(cx);
-        bus.router.table.stop_using_primary(id);
+        bus.router.table.use_primary(id, false);
         self.store.partition_mut().on_control_change(bus);
         self.changes.copies.on_sealed(bus, id);
+    }
+
+    /// The channel stays in memory, so the batches and requests that have waited continue there.
+    pub(super) fn on_channel_unsealed(&mut self, cx: &mut Cx, id: ChannelId, channel: &Channel) {
+        let bus = &mut self.shared.bus(cx);
+        bus.router.table.use_primary(id, true);
+        self.store.partition_mut().on_control_change(bus);
+        self.store.return_held(bus, id);
+        self.changes.conversions.on_unsealed(bus, id);
+        if let Some(name) = &channel.name {
+            self.requests.openings.on_unfenced(name);
+            self.requests.openings.advance(bus, &mut self.requests.control, &self.settings.namespaces);
+        }
     }
 
     /// The channel's history is on disk now, with the same cursors, so its clients and webhooks simply continue.
     pub(super) fn on_history_moved(&mut self, cx: &mut Cx, id: ChannelId, channel: &Channel) {
         let bus = &mut self.shared.bus(cx);
-        bus.router.table.stop_using_primary(id);
+        bus.router.table.use_primary(id, false);
         self.store.on_history_moved(bus, id);
         self.clients.readers.repeat_for(bus, id, |key| self.clients.subscriptions.is_granted(key));
         if let Some(name) = &channel.name {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::base::id::{ChannelId, FIRST_SHARD};
 use crate::base::time::Time;
 use crate::broker::Broker;
+use crate::broker::bus::control::Proposer;
 use crate::broker::channels::expiry;
 use crate::broker::consumers::feeds::expiry::waiting_feeds;
 use crate::context::Cx;
@@ -24,6 +25,10 @@ impl Broker {
         for (channel, active) in channels {
             if !expiry::check(bus, channel, asked, active) {
                 self.requests.expiries.finish(bus, channel);
+                continue;
+            }
+            if let Some(command) = expiry::quota_release(bus, channel) {
+                self.requests.control.propose(bus, Proposer::QuotaRelease(channel), command, None);
                 continue;
             }
             match waiting_feeds(bus, channel, active).as_slice() {

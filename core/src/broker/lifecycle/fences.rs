@@ -7,6 +7,7 @@ use crate::broker::Broker;
 use crate::broker::bus::fences::{Cause, Fenced};
 use crate::broker::bus::shard_lists::ShardLists;
 use crate::broker::channels::{expiry, fence_requests};
+use crate::broker::directory::usage;
 use crate::context::Cx;
 use crate::model::catalogue::Outcome;
 use crate::peer_message::NodeCommand;
@@ -39,7 +40,7 @@ impl Broker {
                 Some(activity) => expiry::deadline(bus, channel, activity.active),
                 None => Some(expiry::retry_time(bus.now)),
             };
-            if next_check.is_some_and(|deadline| deadline <= asked) {
+            if !usage::is_kept(bus, channel) && next_check.is_some_and(|deadline| deadline <= asked) {
                 self.session.fencing.delete(bus, &mut self.requests.control, channel, false);
             } else {
                 self.session.fencing.lift(channel);

@@ -11,6 +11,7 @@ use super::{Router, Sender};
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ClientId, ConnId};
 use crate::broker::history::Batch;
+use crate::broker::history::NumberedBatch;
 use crate::broker::history::request::{Author, BatchTasks, StoreRequest};
 use crate::broker::router::table::SlotIndex;
 use crate::codec::batch_keys::BatchKeys;
@@ -112,11 +113,23 @@ impl Router {
         source: Option<ConnId>,
         out: &mut Actions,
     ) -> u64 {
+        // It must not overtake the batches that the store still holds for a conversion.
+        if self.outgoing.has_reservations(channel) {
+            return self.append_here(channel, batch, BatchTasks::default());
+        }
         let (number, _) = self.outgoing.add(channel, batch);
         if self.authority.is_open(self.membership.epoch()) {
             self.send_to_primary(channel, number, source, out);
         }
         number
+    }
+
+    /// Sends a batch that the store has held to the channel's primary.
+    pub(in crate::broker) fn return_to_primary(&mut self, held: NumberedBatch, out: &mut Actions) {
+        let (channel, number) = (held.channel, held.number);
+        if self.outgoing.put_back(held) && self.authority.is_open(self.membership.epoch()) {
+            self.send_to_primary(channel, number, None, out);
+        }
     }
 
     /// Hands a batch to this shard's store, which retains and repeats it. Returns its number.

@@ -425,10 +425,10 @@ impl SubscriptionTable {
         })
     }
 
-    /// A channel's batches go to this shard's store from now on.
-    pub(in crate::broker) fn stop_using_primary(&mut self, id: ChannelId) {
+    /// Sets whether a channel's batches go to its primary, or to this shard's store.
+    pub(in crate::broker) fn use_primary(&mut self, id: ChannelId, has_primary: bool) {
         if let Some(entry) = self.find(id).and_then(|slot| self.at(slot)) {
-            entry.has_primary = false;
+            entry.has_primary = has_primary;
         }
     }
 

@@ -2,6 +2,9 @@
 //!
 //! The primary returns each batch that arrives after the seal, and the publisher's shard *holds* it, as it does its later ones. They are
 //! appended in order once the channel is durable, so a publisher without receipts loses nothing.
+//!
+//! If the channel is unsealed instead, the shard sends them to the primary again. Nodes learn of that at different times, so a primary
+//! that has returned a batch also returns the sender's later ones, until it has got that one again.
 
 use std::num::NonZeroU64;
 
@@ -168,6 +171,30 @@ impl HistoryStore {
         for (_, batches) in Vec::from_iter(self.held.extract_if(.., |id, _| is_ready(id))) {
             for (_, batch) in batches {
                 self.disk.append(bus, batch, BatchTasks::default());
+            }
+        }
+    }
+
+    /// Sends the held batches of an unsealed channel to its primary, unless that may still return others.
+    pub(in crate::broker) fn return_held(&mut self, bus: &mut Bus, channel: ChannelId) {
+        if self.held.contains_key(&channel)
+            && bus.catalogue.is(channel, Channel::appends_at_primary)
+            && !bus.router.outgoing.awaits_primary(channel)
+        {
+            for (_, batch) in self.held.remove(&channel).into_iter().flatten() {
+                bus.router.return_to_primary(batch, bus.out);
+            }
+        }
+    }
+
+    /// Call it before the unconfirmed batches are sent again. A new primary does not know which ones the old one has returned, so
+    /// they must not overtake those.
+    pub(super) fn include_held_in_resend(&mut self, bus: &mut Bus) {
+        let is_resent =
+            |id: &ChannelId| bus.catalogue.is(*id, Channel::has_primary) && bus.router.outgoing.awaits_primary(*id);
+        for (_, batches) in Vec::from_iter(self.held.extract_if(.., |id, _| is_resent(id))) {
+            for (_, batch) in batches {
+                bus.router.outgoing.put_back(batch);
             }
         }
     }

@@ -86,6 +86,7 @@ impl HistoryStore {
 
     /// An epoch has opened, or the lease is back. Unconfirmed batches are sent again, and the readers repeat their reads.
     pub(in crate::broker) fn resume(&mut self, bus: &mut Bus) {
+        self.include_held_in_resend(bus);
         bus.router.resend(bus.out);
         self.disk.on_reads_repeated(bus);
         self.run_requests(bus);
@@ -131,6 +132,12 @@ impl HistoryStore {
                 if let Some(batch) = bus.router.outgoing.take_back(channel, number) {
                     self.hold(batch);
                 }
+                self.return_held(bus, channel);
+            }
+            LinkMessage::Committed { channel, .. } if !self.held.is_empty() => {
+                let outcome = self.memory.on_link_message(bus, message);
+                self.return_held(bus, channel);
+                return outcome;
             }
             // The replica's acknowledgement has no ticket.
             LinkMessage::OffsetReplicated { channel, hook, epoch, .. } => {

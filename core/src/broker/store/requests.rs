@@ -184,8 +184,12 @@ impl HistoryStore {
         match Kind::of(bus.catalogue, batch.channel) {
             // The channel is deleted, which ends its publishers. Its id may belong to another channel by now.
             _ if !bus.router.outgoing.is_reserved(&batch) => {}
-            Kind::Memory if bus.catalogue.is_converting(batch.channel) => self.hold(batch),
-            Kind::Memory => _ = bus.router.outgoing.release(&batch),
+            Kind::Memory if bus.catalogue.channel(batch.channel).is_none() => _ = bus.router.outgoing.release(&batch),
+            Kind::Memory => {
+                let channel = batch.channel;
+                self.hold(batch);
+                self.return_held(bus, channel);
+            }
             Kind::Disk if self.held.contains_key(&batch.channel) => self.hold(batch),
             Kind::Disk => self.disk.append(bus, batch, tasks),
             Kind::Redis => self.redis.append(bus, batch),

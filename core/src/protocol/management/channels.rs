@@ -61,10 +61,11 @@ fn object<'a>(
     let is_stopped = count.clients > 0 && channel.name.is_some();
     let idle =
         if is_stopped { 0 } else { u64::try_from(io.cx.now.since(count.active).as_millis()).unwrap_or(u64::MAX) };
+    let expires = |_: &u64| !io.broker.catalogue().is_kept(id, io.broker.millis());
     ChannelObject {
         id,
         channel,
-        countdown_ms: channel.timeout_ms.map(|timeout| timeout.saturating_sub(idle)),
+        countdown_ms: channel.timeout_ms.filter(expires).map(|timeout| timeout.saturating_sub(idle)),
         clients: count.clients,
         cursor: description.ends.get(&id).copied(),
         tasks: description.queues.get(&id).copied(),
@@ -154,6 +155,7 @@ impl Management {
         }
         let mut channel = Channel { name: Some(name), ..settings };
         channel.record_durability(&given);
+        given.record_timeout(&mut channel);
         self.define(io, request, channel, given != PartialSettings::default())
     }
 

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use ::http::StatusCode;
+use wrs_storage::protocol::Refusal;
 
 use super::tokens::authorize_manager;
 use super::{ID, Management, Pending, fenced_name};
@@ -14,7 +15,6 @@ use crate::api::{self, Patch, RETRY_AFTER};
 use crate::base::error_code::ErrorCode;
 use crate::base::id::ChannelId;
 use crate::model::catalogue::{Command, Outcome};
-use crate::model::chosen::Chosen;
 use crate::model::feed::{Feed, FeedKey};
 use crate::model::settings::{Context, UpdateError};
 use crate::model::storage::{StorageError, StorageRequest, StorageResponse};
@@ -92,6 +92,9 @@ impl Management {
             }
         };
         if namespace.is_some_and(|namespace| namespace.converts()) && old.can_be_converted() {
+            if old.is_postponed && update.attempts > 0 {
+                return Err(Problem::storage(StorageError::Refused(Refusal::StorageFull)));
+            }
             // A conversion cannot be undone, so the rest of the request must be valid.
             let converted = namespace.map(|namespace| old.converted(namespace));
             converted.map(|converted| given.update(&converted, namespace)).transpose()?;
@@ -108,11 +111,10 @@ impl Management {
             }
             (new, _) => new?,
         };
-        given.raise_timeout(&mut new, old, own.map(|namespace| &namespace.settings));
-        new.is_customized = given.customizes(&new, old, update.patch.inherits);
-        if new.can_be_converted() {
-            new.chosen = given.chosen_limits() | if update.patch.inherits { Chosen::NONE } else { old.chosen };
-        }
+        let (own, inherits) = (own.map(|namespace| &namespace.settings), update.patch.inherits);
+        new.chosen = given.chosen_after(&new, old, inherits);
+        given.raise_timeout(&mut new, old, own);
+        new.is_customized = !inherits && given.customizes(&new, old, own, io.cx.config.send_buffer_bytes_max);
         let has_same_records = (new.is_customized, new.chosen) == (old.is_customized, old.chosen);
         if has_same_records && new.differences(old, usize::MAX).is_empty() {
             self.store_update(io, stream, id);

@@ -78,7 +78,7 @@ events! {
     Debug "channel-updated" ChannelUpdated { channel: ChannelId }
     /// A channel in memory has become durable, because its namespace has.
     Debug "channel-converted" ChannelConverted { channel: ChannelId }
-    /// The history of a channel could not be copied to disk. Its requests get 503 until a later attempt succeeds.
+    /// The history of a channel could not be copied to disk. If the storage is full, the channel serves from memory until a later attempt succeeds.
     Warn "conversion-failed" ConversionFailed { channel: ChannelId, reason: String }
     /// A channel was deleted, by a request or by its timeout.
     Debug "channel-deleted" ChannelDeleted { channel: ChannelId, timed_out: bool }

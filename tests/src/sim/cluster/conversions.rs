@@ -4,6 +4,8 @@
 //! it was published before, during or after the conversion, and survives the loss of all processes. It reaches its room's subscribers,
 //! webhook and feed in order and without a gap. Without a failure, nobody is disconnected or gets a message twice. Tokens and idempotency
 //! keys still work, idle rooms are converted too, and a channel that must stay in memory does.
+//!
+//! A room for which the storage has no room keeps serving, and neither loses nor reorders what arrives during the attempts.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -300,6 +302,44 @@ async fn kill_after_receipt(stage: &Stage) -> Check<usize> {
     Ok(0)
 }
 
+/// Each reload starts another attempt to convert a room that is larger than the storage, while every node has a publisher.
+async fn fail_for_lack_of_room(stage: &Stage) -> Check<usize> {
+    let room = "/channels/room:large";
+    stage.call(&format!("PUT {room}"), r#"{"history":{"size":10000,"bytes":"4MiB"}}"#).await?;
+    let mut start = String::new();
+    for _ in 0..24 {
+        start = text(&stage.call(&format!("POST {room}/messages"), &"x".repeat(50_000)).await?["data"]["cursor"]);
+    }
+    let mut publishers = Vec::new();
+    for _ in 0..4 {
+        publishers.push(stage.websocket(&format!("{room}/connect"), API_TOKEN).await?);
+    }
+    let nodes = stage.servers().count();
+    let spread = stage.pick(&[MILLI, 4 * MILLI, 20 * MILLI]);
+    for number in 0..5 * PUBLISHES {
+        if number % PUBLISHES == 0 {
+            for node in 0..nodes {
+                reload(stage, node, number / PUBLISHES != 3);
+            }
+        }
+        for (publisher, socket) in publishers.iter().enumerate() {
+            socket.send_text(&format!("{publisher} {number}"));
+        }
+        stage.sleep(stage.below(spread)).await;
+    }
+    stage.sleep(10 * SECOND).await;
+    stage.call(&format!("POST {room}/messages"), "last").await?;
+    let page = stage.call(&format!("GET {room}/messages?since={start}&wait=0&limit=1000"), "").await?;
+    let stored = Vec::from_iter(page["data"].as_array().unwrap().iter().map(|row| text(&row["data"])));
+    for publisher in 0..publishers.len() {
+        let prefix = format!("{publisher} ");
+        let own = Vec::from_iter(stored.iter().filter_map(|text| text.strip_prefix(&prefix)?.parse::<u64>().ok()));
+        ensure!(own.iter().copied().eq(0..5 * PUBLISHES), "the room has {own:?} of publisher {publisher}");
+    }
+    ensure!(stage.call(&format!("GET {room}"), "").await?["data"]["durable"] != true, "the room was converted");
+    Ok(0)
+}
+
 /// Runs one seed. Returns the number of subscribers that have stayed connected.
 ///
 /// # Errors
@@ -307,11 +347,14 @@ async fn kill_after_receipt(stage: &Stage) -> Check<usize> {
 pub fn run(seed: u64) -> Result<usize, String> {
     let mut variables = settings::variables_without_quotas(&namespaces(false));
     variables.push("WRS_DATA_DIR=data".to_owned());
+    let lacks_room = seed % 4 == 3;
+    variables.extend(lacks_room.then(|| "WRS_MAX_STORAGE=1MiB".to_owned()));
     let world = start_nodes(if seed % 4 == 2 { 1 } else { 3 }, &variables, seed)?;
     let (stage, calls) = (Stage::new(Box::new(world), Random::new(seed).branch(11)), Calls::default());
     let mut scheduler = Scheduler::new(&stage);
     scheduler.spawn(serve_webhooks(&stage, &calls));
     let result = match seed % 8 {
+        _ if lacks_room => scheduler.finish(fail_for_lack_of_room(&stage)),
         6 => scheduler.finish(kill_after_receipt(&stage)),
         _ => scheduler.finish(edit_namespace(&stage, &calls)),
     };

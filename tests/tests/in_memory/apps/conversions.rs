@@ -290,20 +290,50 @@ fn a_channel_that_does_not_follow_its_namespace_is_converted_on_request() {
     assert_eq!(body(&call(&mut app, "PATCH", "/channels/room:a", "", r#"{"inherit":true}"#))["data"]["durable"], true);
 }
 
-#[test]
-fn a_full_store_delays_the_conversion_and_loses_nothing() {
+/// Starts a node whose storage has no room for `room:a`, which has two messages.
+fn start_with_full_store() -> App {
     let mut app = start(in_memory(), &["WRS_DATA_DIR=data", "WRS_MAX_STORAGE=1MiB"]);
     app.manage("PUT", "/channels/filler:a", r#"{"pattern":"pub-sub","durable":true}"#);
     app.manage("POST", "/channels/filler:a/messages", &"x".repeat(900_000));
-    let large = "y".repeat(500_000);
-    app.manage("POST", MESSAGES, &large);
+    app.manage("POST", MESSAGES, &"y".repeat(500_000));
+    app
+}
+
+#[test]
+fn a_room_serves_from_memory_until_the_store_has_room_for_it() {
+    let mut app = start_with_full_store();
     make_durable(&mut app);
-    app.wait(Duration::from_secs(3));
+    assert_eq!(call(&mut app, "POST", MESSAGES, "", "new").status, 200);
     assert!(app.node.log.contains(&"conversion-failed") && app.metric(CONVERTED) == 0);
+    assert_eq!(app.manage("GET", &format!("{MESSAGES}?since=all&limit=1"), "")[0]["data"], "old");
+    let on_request = call(&mut app, "PATCH", "/channels/room:a", "", r#"{"inherit":true}"#);
+    assert_eq!(body(&on_request)["code"], "storage-full");
+    app.node.run_for(Duration::from_secs(70));
+    app.manage("POST", MESSAGES, "after another attempt");
     app.manage("DELETE", "/channels/filler:a", "");
-    app.wait(Duration::from_secs(5));
-    assert_eq!(app.manage("GET", "/channels/room:a", "")["stored"]["messages"], 2);
+    app.node.run_for(Duration::from_secs(70));
+    assert_eq!(
+        (app.metric(CONVERTED), &app.manage("GET", "/channels/room:a", "")["stored"]["messages"]),
+        (1, &json!(4))
+    );
     assert!((500_000..510_000).contains(&app.metric("wrs_storage_bytes")), "the earlier attempts are deleted");
+}
+
+#[test]
+fn a_sealed_room_stays_in_memory_if_the_edit_is_undone_while_the_store_is_unavailable() {
+    let mut app = start_with_full_store();
+    app.node.holds_storage = true;
+    make_durable(&mut app);
+    let waiting = app.send("POST", MESSAGES, API_TOKEN, "", "new");
+    app.wait(10 * STEP);
+    assert!(app.node.response(waiting).is_none());
+    edit(&mut app, in_memory());
+    app.wait(10 * STEP);
+    assert_eq!(app.node.response(waiting).map(|response| response.status), Some(200));
+    app.node.holds_storage = false;
+    app.wait(10 * STEP);
+    let room = app.manage("GET", "/channels/room:a", "");
+    assert_eq!((room.get("durable"), app.metric(CONVERTED)), (None, 0));
 }
 
 #[test]

@@ -91,13 +91,19 @@ fn a_token_without_a_ttl_or_a_revoked_one_keeps_nothing() {
 }
 
 #[test]
-fn changed_settings_keep_a_named_channel_until_it_gets_a_timeout_or_inherits() {
+fn settings_that_differ_from_the_namespace_keep_a_named_channel_without_its_own_timeout() {
     let (change, timeout, inherit) = (r#"{"clientLimit":3}"#, r#"{"timeout":"3s"}"#, r#"{"inherit":true}"#);
     for (channel, patches, stays) in [
         ("room:a", &[change][..], true),
         ("jobs:a", &[change], true),
         ("room:a", &[change, "{}"], true),
-        ("room:a", &[timeout, change], true),
+        ("room:a", &[timeout, inherit, change], true),
+        ("room:a", &[timeout, change], false),
+        ("jobs:a", &[timeout, change], false),
+        ("room:put", &[change], false),
+        ("jobs:put", &[change], false),
+        ("room:a", &[r#"{"clientLimit":-1,"history":{"ttl":"1s"}}"#], false),
+        ("room:a", &[change, r#"{"clientLimit":-1}"#], false),
         ("stream:a", &[change], false),
         ("room:a", &[change, r#"{"closable":true}"#], false),
         ("room:a", &["{}"], false),
@@ -108,12 +114,52 @@ fn changed_settings_keep_a_named_channel_until_it_gets_a_timeout_or_inherits() {
         ("room:a", &[r#"{"clientLimit":3,"inherit":true}"#], false),
     ] {
         let mut app = start_with_short_timeouts();
-        for patch in patches {
-            app.manage("PATCH", &format!("/channels/{channel}"), patch);
+        let path = format!("/channels/{channel}");
+        if channel.ends_with("put") {
+            app.manage("PUT", &path, timeout);
         }
+        for patch in patches {
+            app.manage("PATCH", &path, patch);
+        }
+        assert_eq!(app.manage("GET", &path, "")["countdown"] == -1, stays, "{channel} after {patches:?}");
         app.wait(7 * SECOND);
         assert_eq!(exists(&mut app, channel), stays, "{channel} after {patches:?}");
     }
+}
+
+#[test]
+fn a_kept_room_leaves_its_users_quota_once_it_has_been_idle_for_its_timeout() {
+    on_stores(
+        &[Store::Memory, Store::Disk],
+        &[|| {
+            for (method, rest, text) in [
+                ("PATCH", "", r#"{"clientLimit":3}"#),
+                ("POST", "/tokens", r#"{"may":["receive"],"ttl":"1h"}"#),
+                ("POST", "/hooks", WEBHOOK),
+            ] {
+                let allow = json!([{"channels": "room:*", "may": "send"}]);
+                let room = json!({"pattern": "pub-sub", "history": true, "timeout": "2s", "maxChannelsPerUser": 1, "allow": allow});
+                let mut app = App::start(&json!({ "room": room }), &["WRS_HOOKS=true"]);
+                let ada = app.jwt("ada", &json!({}));
+                let publish = |app: &mut App, name: &str| {
+                    app.request("POST", &format!("/channels/room:{name}/messages"), &ada, "", "m").status
+                };
+                assert_eq!(publish(&mut app, "a"), 200);
+                app.manage(method, &format!("/channels/room:a{rest}"), text);
+                for _ in 0..4 {
+                    app.wait(SECOND);
+                    assert_eq!(["b", "a"].map(|name| publish(&mut app, name)), [429, 200], "{text}");
+                }
+                app.wait(3 * SECOND);
+                assert_eq!(app.manage("GET", "/channels/room:a", "")["countdown"], -1, "{text}");
+                assert_eq!(["b", "c"].map(|name| publish(&mut app, name)), [200, 429], "{text}");
+                // Neither a change nor the deletion counts the room a second time.
+                app.manage("PATCH", "/channels/room:a", r#"{"clientLimit":4}"#);
+                app.manage("DELETE", "/channels/room:a", "");
+                assert_eq!(publish(&mut app, "c"), 429, "{text}");
+            }
+        }],
+    );
 }
 
 #[test]

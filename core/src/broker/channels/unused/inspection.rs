@@ -64,6 +64,7 @@ pub(super) fn is_candidate(bus: &Bus, namespaces: &Namespaces, channel: ChannelI
         .is_some_and(|table_entry| table_entry.has_interest_on_node() || table_entry.has_remote_subscribers)
         && bus.now.since(usage::local_activity(bus, channel).active) >= idle_min
         && catalogue.is_confirmed(channel)
+        && !settings.is_customized
         && namespace().is_some_and(|namespace| namespace.settings.pattern.is_some() && !has_own_settings(namespace))
         && catalogue.hooks().of(channel).next().is_none()
         && catalogue.scoped_tokens().of(channel).next().is_none()

@@ -47,6 +47,8 @@ pub(in crate::broker::store) struct Memory {
     retry_afters: RetryAfters,
     /// The deduplication state that has arrived ahead of the first chunk of a log transfer.
     arriving_records: BoxedMap<ChannelId, Keys>,
+    /// The first batch of each sender that was returned because its channel was sealed, and has not arrived again.
+    returned: BoxedMap<ChannelId, Vec<(ShardAddr, u64)>>,
     /// This shard's part in the node's memory budget.
     budget: Budget,
     pages: PageRequests,
@@ -75,6 +77,7 @@ impl Memory {
             offsets: BoxedMap::new(),
             retry_afters: RetryAfters::default(),
             arriving_records: BoxedMap::new(),
+            returned: BoxedMap::new(),
             budget,
             pages: PageRequests::default(),
             shard: ShardReplication::default(),
@@ -175,6 +178,7 @@ impl Memory {
         self.histories.primaries.remove(&channel);
         self.histories.arriving.remove(&channel);
         self.arriving_records.remove(&channel);
+        self.returned.remove(&channel);
         self.histories.stalled.remove(&channel);
         self.finish_move(bus, channel);
     }
@@ -196,6 +200,7 @@ impl Memory {
         retired.add(std::mem::take(&mut self.histories.primaries));
         self.histories.hold();
         self.arriving_records.clear();
+        self.returned.clear();
         self.shard = ShardReplication::default();
     }
 

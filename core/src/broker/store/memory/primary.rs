@@ -42,6 +42,9 @@ impl Memory {
         put: &Put,
         mut copy: impl FnMut(&[u8]) -> Bytes,
     ) -> Option<Cursor> {
+        if !self.returned.is_empty() && self.returned.contains_key(&channel) {
+            return None;
+        }
         // It loops because a history's first message must start the history and then try again.
         while bus.members().live_sessions().nth(1).is_none() && !has_consumers(bus, channel) {
             let end = self.commit_directly(bus, channel, put, &mut copy);
@@ -87,6 +90,17 @@ impl Memory {
         Some(end)
     }
 
+    /// Whether an earlier batch of the same sender was returned, and has not arrived again. Notes the arrival of that one.
+    fn follows_returned(&mut self, channel: ChannelId, origin: &Origin) -> bool {
+        let Some(senders) = self.returned.get_mut(&channel) else { return false };
+        senders.retain(|(addr, first)| *addr != origin.addr || *first < origin.number);
+        let follows = senders.iter().any(|(addr, _)| *addr == origin.addr);
+        if senders.is_empty() {
+            self.returned.remove(&channel);
+        }
+        follows
+    }
+
     /// Handles `LinkMessage::Put`.
     pub(in crate::broker::store) fn append(&mut self, bus: &mut Bus, channel: ChannelId, epoch: u64, put: Box<Put>) {
         if let Some(end) = self.commit_alone(bus, channel, &put, Bytes::copy_from_slice) {
@@ -103,6 +117,7 @@ impl Memory {
 
         let origin = origin_of(&put);
         let (keys, messages) = BatchKeys::split(&put.frames);
+        let follows_returned = self.follows_returned(channel, &origin);
         let Some(log) = self.log(channel) else { return };
         let verdict = log.check(&origin, keys, bus.now);
         let before = log.end();
@@ -119,7 +134,11 @@ impl Memory {
             Verdict::Stored(last) => return primary.repeats.push(numbered(last)),
             Verdict::PartlyKnown => return bus.send(reply(refusal())),
             Verdict::Unknown => return bus.send(reply(outcome_unknown())),
-            Verdict::New if bus.catalogue.is_converting(channel) => return bus.send(reply(sealed())),
+            Verdict::New if follows_returned => return bus.send(reply(sealed())),
+            Verdict::New if bus.catalogue.is_converting(channel) => {
+                self.returned.entry(channel).or_default().push((origin.addr, origin.number));
+                return bus.send(reply(sealed()));
+            }
             Verdict::New if !is_closed => {}
             // The stream's end is not committed yet. A failover could lose it and reopen the stream, so the batch waits.
             Verdict::New if primary.committed < before.offset => {

@@ -89,6 +89,8 @@ fn difference_in(field: &str, node: &Value, relays: &Value) -> Option<&'static s
         "clients" if relays.as_u64()? < node.as_u64()? => Some(COUNTS),
         // Permitted by docs/spec/relays.md#what-stays-per-relay: the `timeout` deletes no history.
         "countdown" if node.is_u64() && relays.is_u64() => Some(LIFETIME),
+        // Permitted by docs/spec/expiry.md#webhooks: a shared channel is also kept by a disabled webhook, and if it is closable.
+        "countdown" if node.is_u64() && *relays == -1 => Some(LIFETIME),
         "warnings" if is_only_about_expiry(node) && relays.is_null() => Some(LIFETIME),
         // Permitted by docs/spec/relays.md#what-stays-per-relay: a shared channel has no token.
         "token" if relays.is_null() => Some(REFUSED),
