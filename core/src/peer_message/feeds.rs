@@ -64,8 +64,10 @@ pub(crate) enum FeedMessage {
     List(FeedKey, u64, Option<Box<Row>>, usize),
     /// The response, and whether more rows follow.
     Listed(u64, Vec<(Row, Occupant)>, bool),
-    /// To shard 0 of the same node: the sender has had messages for the feed in memory.
+    /// To shard 0 of the same node: the sender has messages for the feed in memory.
     SourceInMemory(FeedKey),
+    /// The response: the node has stored its marker for the feed, or needs none because it stops.
+    Marked(FeedKey),
 }
 
 struct_fields! {

@@ -368,6 +368,7 @@ fn messages_about_feeds_keep_their_bytes() {
         ("feed Report", FeedMessage::Report(feed, Box::new(report))),
         ("feed Overflow", FeedMessage::Overflow(feed, 9)),
         ("feed SourceInMemory", FeedMessage::SourceInMemory(feed)),
+        ("feed Marked", FeedMessage::Marked(feed)),
         ("feed Changed", FeedMessage::Changed(feed, vec![source])),
         ("feed List", FeedMessage::List(feed, 9, Some(Box::new(user)), 100)),
         ("feed Listed", FeedMessage::Listed(9, listed, true)),

@@ -163,6 +163,7 @@ table! {
             [0xF0, 6] List(feed, ticket, after, limit)
             [0xF0, 7] Listed(ticket, rows, more)
             [0xF0, 8] SourceInMemory(feed)
+            [0xF0, 9] Marked(feed)
         }
     }
 

@@ -139,6 +139,8 @@ impl Broker {
         self.settings.summaries.on_epoch_opened(bus);
         self.store.on_epoch_opened(bus, logs);
         self.clients.subscriptions.on_epoch_opened(bus, &mut self.clients.readers);
+        // A postponed batch may have to wait for the marker of a feed.
+        self.update_feeds(cx);
         self.retry_postponed(cx);
         self.shared.router.repeat_assignment_requests(cx.out);
         self.resume_background(cx);

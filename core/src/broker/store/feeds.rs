@@ -71,6 +71,7 @@ impl HistoryStore {
         self.memory.remove_positions(bus, feed);
         self.disk.remove_feed(bus, feed);
         self.redis.remove_feed(bus, feed);
+        self.release_sources(bus, feed);
     }
 
     /// Takes the next part of a feed's backlog. If the feed has no room, this returns only what was already read from disk.

@@ -1,6 +1,6 @@
 //! Passes changes of the catalogue and the cluster, peer messages and timers to the stores that they concern.
 
-use super::{Disk, HistoryStore, LinkMessageOutcome};
+use super::{Disk, HistoryStore, LinkMessageOutcome, Unmarked};
 use crate::base::id::{ChannelId, NodeSession};
 use crate::broker::bus::control::ControlRequests;
 use crate::broker::bus::interface::ShardAddr;
@@ -64,6 +64,7 @@ impl HistoryStore {
     /// The live nodes have changed. No history is served until [`HistoryStore::on_epoch_opened`].
     pub(in crate::broker) fn on_epoch_ended(&mut self, bus: &mut Bus, retired: &mut Retired) {
         self.memory.on_epoch_ended(retired);
+        self.unmarked.on_epoch_ended();
         bus.router.drop_store_reads();
         self.disk.on_epoch(bus);
     }
@@ -87,6 +88,7 @@ impl HistoryStore {
     /// An epoch has opened, or the lease is back. Unconfirmed batches are sent again, and the readers repeat their reads.
     pub(in crate::broker) fn resume(&mut self, bus: &mut Bus) {
         self.include_held_in_resend(bus);
+        self.retry_unmarked(bus);
         bus.router.resend(bus.out);
         self.disk.on_reads_repeated(bus);
         self.run_requests(bus);
@@ -98,6 +100,7 @@ impl HistoryStore {
         bus.unthrottle(paused);
         self.backlogs.clear();
         self.held.clear();
+        self.unmarked = Unmarked::default();
         self.memory.reset(bus, retired);
         self.disk.reset(bus);
         self.redis.reset(bus);
@@ -128,6 +131,9 @@ impl HistoryStore {
         message: LinkMessage,
     ) -> LinkMessageOutcome {
         match message {
+            LinkMessage::Put { channel, .. } if self.unmarked.holds(bus, channel) => {
+                self.unmarked.push(bus, channel, message)
+            }
             LinkMessage::Committed { channel, number, end, .. } if end == sealed() => {
                 if let Some(batch) = bus.router.outgoing.take_back(channel, number) {
                     self.hold(batch);

@@ -9,6 +9,7 @@
 //! | `requests` | `append`, `read`, `unfollow`, `describe`, `close_if_empty` | publishers, readers, statistics, eviction |
 //! | `consumers` | `consume`, `read_next`, `set_offset` | webhooks |
 //! | `feeds` | `take_backlog`, `confirm`, `occupancy` | feeds |
+//! | `unmarked` | `hold_sources`, `release_sources` | feeds |
 //! | `wildcards` | `watch`, `read_latest` | wildcards |
 //! | `copying` | `destination`, `copy_part` | the conversion of a channel to a durable one |
 //! | `lifecycle` | changes of the catalogue and the cluster, peer messages, timers | `broker/lifecycle`, `broker/dispatch` |
@@ -26,6 +27,7 @@ mod memory;
 mod offsets;
 mod redis;
 mod requests;
+mod unmarked;
 mod wildcards;
 
 pub(super) use channels::*;
@@ -40,6 +42,7 @@ pub(super) use redis::definitions::AppliedDefinitions;
 pub(super) use redis::entries::{EntryUpdates, announce_retentions};
 pub(super) use redis::occupancy::StoredOccupancy;
 pub(super) use requests::*;
+use unmarked::Unmarked;
 pub(super) use wildcards::Names;
 
 use super::bus::Bus;
@@ -102,6 +105,7 @@ pub(super) struct HistoryStore {
     backlogs: BoxedMap<FeedKey, memory::Backlog>,
     /// The batches that wait until their channel is durable on every node, by their numbers.
     held: BoxedMap<ChannelId, BoxedMap<u64, NumberedBatch>>,
+    unmarked: Unmarked,
 }
 
 impl HistoryStore {
@@ -114,6 +118,7 @@ impl HistoryStore {
             consumers: Consumers::default(),
             backlogs: BoxedMap::new(),
             held: BoxedMap::new(),
+            unmarked: Unmarked::default(),
         }
     }
 

@@ -151,7 +151,8 @@ impl HistoryStore {
             }
             shared.clone()
         };
-        refusal_by_feed(bus, channel, put.from).is_none().then(|| self.memory.commit_alone(bus, channel, put, share))?
+        let may_commit = refusal_by_feed(bus, channel, put.from).is_none() && !self.unmarked.holds(bus, channel);
+        may_commit.then(|| self.memory.commit_alone(bus, channel, put, share))?
     }
 
     /// Runs the requests that wait, if the shard may. Call it again when it has a lease and an open epoch.

@@ -154,6 +154,8 @@ events! {
     Warn "history-handover-incomplete" HistoryHandoverIncomplete
     /// This node stops before feeds and webhooks have taken all messages that wait for them in memory.
     Warn "history-flush-incomplete" HistoryFlushIncomplete
+    /// The storage does not respond. Until it does, a crash can lose messages of this feed's sources in memory without a gap record.
+    Warn "feed-unprotected" FeedUnprotected { channel: String }
     /// A port of `WRS_LISTEN` is open.
     Info "listener-started" ListenerStarted { url: String }
     /// A port of `WRS_LISTEN` has closed `times` connections for this reason, the last one from the address `from`.

@@ -1,7 +1,7 @@
 //! Nodes stop and crash while rooms in memory have messages that wait for a durable feed and for a webhook.
 //!
 //! A clean stop loses none of them and causes no gap record, and neither does a crash that the rooms survive. After any other end, the
-//! feed gets a gap record.
+//! feed gets a gap record. That includes a crash just after the first receipt of a new feed, or of nodes that have just started.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -121,6 +121,35 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Kills all nodes as soon as one has confirmed a message.
+    async fn crash_after_first_receipt(&mut self) -> Check {
+        let stage = self.stage;
+        let deadline = stage.now() + PATIENCE;
+        let publish = || stage.manage(stage.any_server(), "POST /channels/room:1/messages", "first");
+        while publish().response(PATIENCE).await.status != 200 {
+            ensure!(stage.now() < deadline, "no message is confirmed");
+            stage.sleep(MILLI / 10).await;
+        }
+        let nodes = stage.servers().count();
+        (0..nodes).for_each(|node| stage.fail(node, Failure::Kill, 0));
+        stage.heal_cluster().await?;
+        stage.sleep(CALM).await;
+        let records = self.new_records().await?;
+        let is_reported = records.iter().any(|record| record["name"] == "wrs.feed.gap" || record["data"] == "first");
+        ensure!(is_reported, "the feed has neither the first message nor a gap record");
+        Ok(())
+    }
+
+    /// Stops all nodes, and starts them without waiting until they are ready.
+    async fn restart_all(&self) -> Check {
+        let (stage, nodes) = (self.stage, 0..self.stage.servers().count());
+        nodes.clone().for_each(|node| stage.fail(node, Failure::Stop, 0));
+        stage.sleep(PATIENCE).await;
+        ensure!(nodes.into_iter().all(|node| stage.servers().has_exited(node)), "a node does not exit");
+        stage.servers().heal();
+        Ok(())
+    }
+
     async fn run(&mut self) -> Check {
         let stage = self.stage;
         for room in 0..ROOMS {
@@ -130,6 +159,9 @@ impl Run<'_> {
         let history = json!({"size": 10_000, "ttl": "1d"});
         let feed = json!({"pattern": "pub-sub", "durable": true, "history": history, "feed": {"channels": ["room:*"]}});
         stage.call("PUT /channels/feed:app", &feed.to_string()).await?;
+        self.crash_after_first_receipt().await?;
+        self.restart_all().await?;
+        self.crash_after_first_receipt().await?;
         let webhook = json!({"url": "http://backend.example/", "verify": false, "format": "raw"});
         stage.call("POST /channels/room:0/hooks", &webhook.to_string()).await?;
         stage.sleep(CALM).await;

@@ -224,6 +224,29 @@ fn a_stop_waits_for_a_feed_but_only_until_its_timeout() {
 }
 
 #[test]
+fn the_first_message_in_memory_waits_until_a_crash_would_be_reported_but_not_for_a_failed_storage() {
+    let batch = json!({"messages": [{"channels": ["room:a", "room:b"], "data": "hi"}]}).to_string();
+    for (target, text) in [("/channels/room:a/messages", "hi"), ("/messages", &batch)] {
+        for is_disk_back in [true, false] {
+            let mut app = start(json!({}), &[]);
+            for room in ["room:a", "room:b", "user:a"] {
+                app.manage("PUT", &format!("/channels/{room}"), r#"{"pattern":"pub-sub","history":true}"#);
+            }
+            create_queue(&mut app, 10);
+            app.node.holds_storage = true;
+            let conn = app.send("POST", target, API_TOKEN, "", text);
+            publish(&mut app, "user:a", "this is no source");
+            app.node.run_for(SECOND);
+            assert!(app.node.response(conn).is_none());
+            app.node.holds_storage = !is_disk_back;
+            app.node.run_for(if is_disk_back { MOMENT } else { 3 * SECOND });
+            assert_eq!(app.node.response(conn).map(|response| response.status), Some(200));
+            assert_eq!(app.node.log.contains(&"feed-unprotected"), !is_disk_back);
+        }
+    }
+}
+
+#[test]
 fn a_vanished_client_leaves_time_for_a_feed() {
     let mut app = start(json!({"history": true}), &[]);
     create_queue(&mut app, 10);

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use super::Parts;
 use super::collector::Collector;
 use super::handover::Handover;
-use super::markers::{Markers, Witness};
+use super::markers::{MarkerWait, Markers, Witness};
 use super::outbox::{Origin, Outbox};
 use super::registry::Registry;
 use super::reporter::Reporter;
 use super::rows::Rows;
 use crate::auth::identity::Identity;
-use crate::base::id::{ChannelId, FIRST_SHARD};
+use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::base::time::{Time, earlier};
 use crate::broker::bus::Bus;
@@ -26,7 +26,7 @@ use crate::broker::store::{self, HistoryStore};
 use crate::model::feed::Feed;
 use crate::model::occupancy::{OccupancyPage, Row};
 use crate::model::storage::StorageError;
-use crate::peer_message::feeds::{FeedMessage, Report, Watch};
+use crate::peer_message::feeds::{Report, Watch};
 
 #[derive(Debug)]
 pub(super) struct Lane {
@@ -44,12 +44,12 @@ pub(super) struct Lane {
     handover: Handover,
     /// `Some` on shard 0, for a durable feed of messages.
     markers: Option<Markers>,
-    /// Whether shard 0 needs to learn of a source in memory, and has not learned of one from this shard.
-    reports_memory: bool,
+    /// `Some` for such a feed on every shard.
+    marker_wait: Option<MarkerWait>,
 }
 
 impl Lane {
-    pub(super) fn new(bus: &Bus, id: ChannelId, feed: &Arc<Feed>) -> Self {
+    pub(super) fn new(bus: &Bus, store: &mut HistoryStore, id: ChannelId, feed: &Arc<Feed>) -> Self {
         let needs_markers = feed.events.message && store::outlasts_sources(bus, id);
         Lane {
             id,
@@ -61,7 +61,7 @@ impl Lane {
             collector: None,
             handover: Handover::default(),
             markers: (needs_markers && bus.is_first_shard()).then(Markers::default),
-            reports_memory: needs_markers,
+            marker_wait: needs_markers.then(|| MarkerWait::start(store, feed.key)),
         }
     }
 
@@ -154,16 +154,22 @@ impl Lane {
     }
 
     fn step_markers(&mut self, bus: &mut Bus, parts: &mut Parts) -> Option<Time> {
-        let feed = self.feed.key;
-        // A namespace shows that before the first message. A channel with its own settings does not.
-        let is_expected = || self.markers.is_some() && parts.namespaces.has_source_in_memory(&self.feed);
-        if self.reports_memory
-            && (self.outbox.had_source_in_memory() || parts.store.is_behind_in_memory(feed) || is_expected())
-        {
-            self.reports_memory = false;
-            bus.unicast(None, (bus.node_session(), FIRST_SHARD), FeedMessage::SourceInMemory(feed));
+        let (feed, mut deadline) = (self.feed.key, None);
+        if let Some(wait) = &mut self.marker_wait {
+            // A namespace shows that before the first message. A channel with its own settings does not.
+            let is_expected = || self.markers.is_some() && parts.namespaces.has_source_in_memory(&self.feed);
+            let has_messages = || self.outbox.had_source_in_memory() || parts.store.is_behind_in_memory(feed);
+            wait.request_if(bus, feed, || parts.store.awaits_marker(feed) || has_messages() || is_expected());
+            deadline = wait.step(bus, parts.store, feed, &self.name);
         }
-        self.markers.as_mut()?.step(bus, parts.store, feed, &self.outbox)
+        let markers = self.markers.as_mut().and_then(|markers| markers.step(bus, parts.store, feed, &self.outbox));
+        earlier(deadline, markers)
+    }
+
+    pub(super) fn on_marked(&mut self) {
+        if let Some(wait) = &mut self.marker_wait {
+            wait.on_marked();
+        }
     }
 
     pub(super) fn markers(&self) -> Option<&Markers> {

@@ -5,22 +5,28 @@
 //!
 //! The oldest node with a marker looks for those in each epoch. It writes a gap record unless it has seen that all histories survived
 //! the end of that node, and then removes the marker. All of this runs on shard 0.
+//!
+//! The first messages of those sources wait for the marker on their own shards ([`MarkerWait`]).
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::outbox::Outbox;
-use crate::base::id::NodeSession;
+use crate::base::id::{FIRST_SHARD, NodeSession, ShardAddr};
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::history::event::MarkerResult;
 use crate::broker::store::HistoryStore;
 use crate::model::feed::FeedKey;
+use crate::peer_message::feeds::FeedMessage;
+use crate::telemetry::event::Event;
 
 /// The pause after a request has failed.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// How often a stopping node checks whether the others have removed their markers.
 const POLL: Duration = Duration::from_millis(20);
+/// How long messages wait for the marker. A failed storage must not stop the channels in memory.
+const WAIT_MAX: Duration = Duration::from_secs(3);
 /// The most ended nodes that are remembered. An older one can only cause a needless gap record.
 const SURVIVED_MAX: usize = 64;
 
@@ -47,6 +53,50 @@ impl Witness {
     }
 }
 
+/// One shard's wait for this node's marker, during which the store holds the batches of the feed's sources in memory.
+#[derive(Debug, Default)]
+pub(super) struct MarkerWait {
+    is_requested: bool,
+    is_marked: bool,
+    /// Set by the first batch that waits.
+    deadline: Option<Time>,
+}
+
+impl MarkerWait {
+    pub(super) fn start(store: &mut HistoryStore, feed: FeedKey) -> Self {
+        store.hold_sources(feed);
+        MarkerWait::default()
+    }
+
+    /// Asks shard 0 for the marker, at most once.
+    pub(super) fn request_if(&mut self, bus: &mut Bus, feed: FeedKey, is_needed: impl FnOnce() -> bool) {
+        if !self.is_requested && is_needed() {
+            self.is_requested = true;
+            bus.unicast(None, (bus.node_session(), FIRST_SHARD), FeedMessage::SourceInMemory(feed));
+        }
+    }
+
+    pub(super) fn on_marked(&mut self) {
+        self.is_marked = true;
+    }
+
+    /// Releases the sources if the wait is over. Otherwise returns its deadline, if a batch waits.
+    pub(super) fn step(&mut self, bus: &mut Bus, store: &mut HistoryStore, feed: FeedKey, name: &str) -> Option<Time> {
+        if !self.is_marked {
+            if !store.awaits_marker(feed) {
+                return None;
+            }
+            let deadline = *self.deadline.get_or_insert(bus.now + WAIT_MAX);
+            if bus.now < deadline {
+                return Some(deadline);
+            }
+            bus.report(Event::FeedUnprotected { channel: name.to_owned() });
+        }
+        store.release_sources(bus, feed);
+        None
+    }
+}
+
 /// What the store has of this node's marker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Own {
@@ -70,6 +120,8 @@ pub(super) struct Markers {
     /// The epoch since which this node knows the feed. A marker contains it, to show which node is the oldest.
     since: Option<u64>,
     has_sources_in_memory: bool,
+    /// The shards that wait for this node's marker.
+    waiting: Vec<ShardAddr>,
     own: Own,
     /// Whether the node stops, and has nothing left that the feed needs.
     is_released: bool,
@@ -84,7 +136,8 @@ pub(super) struct Markers {
 }
 
 impl Markers {
-    pub(super) fn on_source_in_memory(&mut self) {
+    pub(super) fn on_source_in_memory(&mut self, from: ShardAddr) {
+        self.waiting.push(from);
         self.has_sources_in_memory = true;
     }
 
@@ -126,6 +179,11 @@ impl Markers {
         feed: FeedKey,
         outbox: &Outbox,
     ) -> Option<Time> {
+        if self.own == Own::Stored || self.is_released {
+            for shard in self.waiting.drain(..) {
+                bus.unicast(None, shard, FeedMessage::Marked(feed));
+            }
+        }
         if self.request.is_some() || !bus.is_epoch_open() {
             return None;
         }

@@ -130,7 +130,7 @@ impl Feeds {
         for (id, feed) in catalogue.feeds().all() {
             self.lanes.entry(feed.key).or_insert_with(|| {
                 parts.store.add_feed(bus, *id, feed);
-                Lane::new(bus, *id, feed)
+                Lane::new(bus, parts.store, *id, feed)
             });
         }
         self.wake_now(bus);
@@ -327,7 +327,12 @@ impl Feeds {
             }
             FeedMessage::SourceInMemory(feed) => {
                 if let Some(markers) = self.lanes.get_mut(&feed).and_then(Lane::markers_mut) {
-                    markers.on_source_in_memory();
+                    markers.on_source_in_memory(from);
+                }
+            }
+            FeedMessage::Marked(feed) => {
+                if let Some(lane) = self.lanes.get_mut(&feed) {
+                    lane.on_marked();
                 }
             }
             FeedMessage::Overflow(feed, round) => {
