@@ -132,8 +132,9 @@ pub(crate) fn run(data: &[u8]) {
                 world.send("POST", &line, "", "");
             }
             _ => {
-                // JSON can escape any letter of a field's name.
-                may_delete += u64::from(line.contains("\"ack\"") || line.contains('\\'));
+                // A field's name ignores case, `-` and `_`, and JSON can escape any of its letters.
+                let letters = line.to_ascii_lowercase().replace(['-', '_'], "");
+                may_delete += u64::from(letters.contains("\"ack\"") || line.contains('\\'));
                 world.node.write_text(conn, &line);
                 *sent += 1;
             }
