@@ -65,11 +65,41 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Undoes mimalloc's ban on huge pages for this process, because the programs that `wrs work` starts would inherit it.
-pub(crate) fn allow_huge_pages() {
-    // A refusal affects only their speed.
-    #[cfg(target_os = "linux")]
-    let _ = rustix::thread::disable_transparent_huge_pages(false);
+/// What has to happen before mimalloc starts, which it does before `main`.
+#[cfg(target_os = "linux")]
+pub(crate) mod startup {
+    use std::ffi::c_long;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use mimalloc::sys::{mi_option_arena_reserve, mi_option_set_default};
+    use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
+
+    /// The address space that mimalloc reserves at a time, at first. It counts towards `ulimit -d` and `ulimit -v`, so the default of
+    /// 1 GiB can leave nothing for the large blocks.
+    const RESERVATION_KIB: c_long = 64 << 10;
+
+    static INHERITED_HUGE_PAGES: AtomicBool = AtomicBool::new(false);
+
+    // SAFETY: the section holds pointers to functions like this one, and `prepare` needs nothing of Rust's runtime. mimalloc's own
+    // constructor has the priority 101, and so runs later.
+    #[unsafe(link_section = ".init_array.00100")]
+    #[used]
+    static PREPARE: extern "C" fn() = prepare;
+
+    extern "C" fn prepare() {
+        INHERITED_HUGE_PAGES.store(transparent_huge_pages_are_disabled() == Ok(false), Ordering::Relaxed);
+        // SAFETY: it only writes mimalloc's table of options, and no other thread exists yet.
+        unsafe { mi_option_set_default(mi_option_arena_reserve, RESERVATION_KIB) };
+    }
+
+    /// Undoes mimalloc's ban on huge pages for this process, because the programs that `wrs work` starts would inherit it. A ban that
+    /// this process has inherited itself stays.
+    pub(crate) fn restore_huge_pages() {
+        if INHERITED_HUGE_PAGES.load(Ordering::Relaxed) {
+            // A refusal affects only their speed.
+            let _ = disable_transparent_huge_pages(false);
+        }
+    }
 }
 
 /// Starts the thread that returns mimalloc's free pages. mimalloc by itself does that only while it is busy, so an idle server would keep

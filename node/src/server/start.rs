@@ -73,8 +73,8 @@ pub fn main_with_options(
                 print_check(&config, options, warnings)
             }
             Command::Client(command, arguments) => {
-                #[cfg(feature = "mimalloc")]
-                crate::process::allocator::allow_huge_pages();
+                #[cfg(all(feature = "mimalloc", target_os = "linux"))]
+                crate::process::allocator::startup::restore_huge_pages();
                 return wrs_client::run_subcommand(command, &arguments, &config, &options);
             }
             Command::Help => print_line(&help_of(program)),

@@ -180,6 +180,22 @@ fn a_delay_without_a_unit_is_refused() {
     assert_eq!(jobs.run(&["tasks", "list"], &["--state", "delayed"]).done().lines().count(), 2);
 }
 
+/// The setting applies to this whole process, where it affects only the speed of other tests.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_command_inherits_the_operators_choice_of_huge_pages() {
+    let jobs = Jobs::start("huge-pages", "attempts=1");
+    let is_shown = |line: &&str| line.starts_with("THP_enabled");
+    for is_banned in [true, false] {
+        rustix::thread::disable_transparent_huge_pages(is_banned).unwrap();
+        jobs.run(&["pub"], &["task"]).done();
+        jobs.work(&["--count", "1"], "cat /proc/self/status > status").finish().done();
+        let [own, inherited] = [PathBuf::from("/proc/self/status"), jobs.folder.join("status")]
+            .map(|path| std::fs::read_to_string(path).unwrap().lines().find(is_shown).unwrap().to_owned());
+        assert_eq!(inherited, own);
+    }
+}
+
 #[test]
 fn mistakes_are_explained() {
     let jobs = Jobs::start("mistakes", "attempts=-1");

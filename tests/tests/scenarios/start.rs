@@ -22,6 +22,18 @@ fn the_node_logs_where_it_listens() {
     });
 }
 
+/// Whatever the allocator of small blocks reserves counts towards `ulimit -d`, and is missing for the messages.
+#[cfg(target_os = "linux")]
+#[test]
+fn an_idle_node_leaves_most_of_a_data_limit_free() {
+    scenario(|runtime| {
+        let server = runtime.start(&["sh:ulimit -d 2000000"]);
+        let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
+        let used = status.lines().find_map(|line| line.strip_prefix("VmData:")?.trim().strip_suffix(" kB"));
+        assert!(used.unwrap().parse::<u64>().unwrap() < 500_000, "{status}");
+    });
+}
+
 #[cfg(unix)]
 #[test]
 fn the_file_limit_is_raised_and_the_client_limit_is_logged() {
