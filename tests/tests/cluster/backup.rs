@@ -510,7 +510,7 @@ fn a_node_among_released_ones_is_backed_up_needs_released() {
     });
 }
 
-/// A `PATCH` keeps a named channel from expiring, which the released version cannot store.
+/// A task with `replace` switches the storage to a format that the released version lacks.
 #[test]
 #[ignore = "needs a released server: scripts/test-long"]
 fn the_released_version_says_that_newer_data_is_newer_needs_released() {
@@ -532,6 +532,10 @@ fn the_released_version_says_that_newer_data_is_newer_needs_released() {
         };
         manage("POST", "room:a/messages", "first use");
         manage("PATCH", "room:a", r#"{"clientLimit":5}"#);
+        manage("PUT", "jobs:a", r#"{"pattern":"work-queue"}"#);
+        let path = format!("/channels/jobs:a/messages?group=g&replace=true&auth={API_TOKEN}");
+        assert_eq!(server.post(&path, "task").status, 200);
+        server.logged("The storage now has format 9");
         // Only the snapshot is left to show the change.
         let has_snapshot = || names(&data).iter().any(|name| name.starts_with("snapshot-"));
         for number in 0..150 {

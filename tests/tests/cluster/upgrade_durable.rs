@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use wrs_tests::real::{Channel, Cluster, Server, attempt, until};
 
 use crate::durable::{await_voters, texts};
@@ -87,6 +87,7 @@ impl DurableTraffic {
         }
         for server in cluster.running() {
             assert_eq!([self.resize_history(server, 500_000), self.change_history(server, CLOSABLE)], [200, 200]);
+            self.check_group_controls(server);
         }
         let ports = [1, 2].map(|step| cluster.node((replaced + step) % 3).port);
         let (history, jobs, mut confirmed) =
@@ -105,6 +106,17 @@ impl DurableTraffic {
             confirmed
         });
         self.client = Some((stop, client));
+    }
+
+    /// A node of either version pauses and cancels a group, whichever leads the storage.
+    fn check_group_controls(&self, server: &Server) {
+        let post = |route: &str, query: &str| insist(server.port, &self.held.below(route, query), "");
+        post("pause", "&group=g");
+        insist(server.port, &self.held.below("messages", "&group=g"), "paused");
+        assert_eq!(post("leases", ""), json!([]));
+        post("tasks/all/cancel", "&group=g");
+        post("resume", "&group=g");
+        assert_eq!(post("leases", ""), json!([]));
     }
 
     fn resize_history(&self, server: &Server, size: u64) -> u16 {
