@@ -11,7 +11,7 @@ from durable_node import DurableNode
 from processes import ROOT, Process
 
 
-@pytest.mark.parametrize("commit", ["ecce06d", "cf99715"])
+@pytest.mark.parametrize("commit", ["ecce06d", "cf99715", "c5acb61"])
 def test_a_worker_accepts_a_released_signature_and_released_ids_find_their_results(
     stack: ExitStack, binary: str, tmp_path: pathlib.Path, commit: str
 ) -> None:
@@ -24,4 +24,4 @@ def test_a_worker_accepts_a_released_signature_and_released_ids_find_their_resul
     node = DurableNode(stack, binary, tmp_path, {}, **store["env"])
     command = [sys.executable, "-B", str(release / "django_app.py"), node.url, store["env"]["WRS_AUTH_TOKEN"], "finish", *expected]
     application = Process(stack, command, {"PYTHONPATH": str(ROOT / "clients/python")})
-    assert json.loads(application.logged(r'(?m)^\[".*\]$')[0]) == list(expected.values())
+    assert json.loads(application.logged(r"(?m)^\[.*\]$")[0]) == list(expected.values())

@@ -203,7 +203,7 @@ def test_every_format_has_a_client() -> None:
 @pytest.mark.parametrize(("client", "name"), [(client, name) for client, (_, formats) in CLIENTS.items() for name in formats])
 def test_a_subscriber_handles_every_frame(binary: str, client: str, name: str) -> None:
     # Up to 0.11, `connect` throws on an `open` without an id. The server sends that only if the application puts `channels` into the URL.
-    throws_on_open = client in {"connect-release-7de11ec", "connect-release-b855f32"} and name.endswith("-socket")
+    throws_on_open = client == "connect-release-b855f32" and name.endswith("-socket")
     with serve(name, "Open" if throws_on_open else "") as mock:
         results = CLIENTS[client][0](binary, mock.format["channel"], mock.urls)
     for (kind, sample), seen in zip(mock.samples.items(), results, strict=True):

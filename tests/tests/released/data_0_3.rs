@@ -158,6 +158,9 @@ impl Node<'_> {
 
     /// Checks a channel's settings, and that only its token opens it.
     pub(crate) fn check_settings(&self, wanted: &Value) -> Channel {
+        if wanted["converts"] == true {
+            until("the channel is converted", || (self.describe(wanted)["durable"] == true).then_some(()));
+        }
         let (server, found) = (self.server, self.describe(wanted));
         // A channel that differs from its namespace may get other settings, but stays the same channel.
         let shown = if wanted.get("differs").is_some() { "id name pattern durable" } else { SHOWN };

@@ -16,7 +16,7 @@ use crate::data_durable::{assert_contains, contains};
 use crate::format_10::{Queue, latest_yearly_run};
 use crate::text;
 
-fn has_passed(time: &Value) -> bool {
+pub(crate) fn has_passed(time: &Value) -> bool {
     time.as_u64().is_some_and(|time| u128::from(time) <= UNIX_EPOCH.elapsed().unwrap().as_millis())
 }
 

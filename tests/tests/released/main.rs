@@ -25,9 +25,11 @@ mod format_10;
 mod format_11;
 mod format_12;
 mod format_13;
+mod format_14;
 mod format_9;
 mod multiplexed;
 mod release;
+mod started_tasks;
 
 use std::path::{Path, PathBuf};
 
@@ -51,6 +53,8 @@ release::release_tests!(data_0_7, folder: "ecce06d", namespaces: "jobs, room, st
 release::release_tests!(data_0_8, folder: "cf99715", namespaces: "jobs, room, stream, user");
 // Timers, timed pauses, unordered groups, stored schedules, escapes, and rooms that were converted to durable ones.
 release::release_tests!(data_0_11, folder: "b855f32", namespaces: "jobs, room, stream, user");
+// Priorities, the counts and pauses of groups, replaced tasks that run, kept rooms, conversions in progress, and the markers of feeds.
+release::release_tests!(data_0_12, folder: "c5acb61", namespaces: "jobs, room, stream, user");
 
 #[test]
 fn released_data_directories_open_with_smol() {
@@ -81,6 +85,7 @@ fn every_folder_opens(kind: Kind) {
             data_durable::FOLDER,
             data_tasks::FOLDER,
             data_0_11::FOLDER,
+            data_0_12::FOLDER,
         ];
         if folder.join("data").is_dir() && !checked_elsewhere.iter().any(|own| folder.ends_with(own)) {
             stores += folder_opens(kind, &folder, &SETTINGS, holds);

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::PoisonError;
+use std::time::Instant;
 
 use serde_json::{Value, json};
 use wrs_tests::real::{API_TOKEN, Call, Channel, Kind, Redis, Runtime, Scratch, Server, exit_of, process, until};
@@ -19,6 +20,7 @@ use crate::format_9::{check_bulk, check_generations, check_numbered_keys};
 use crate::format_10::Queue;
 use crate::format_11::{await_metric, remove_workers};
 use crate::format_13::check_stored_schedules;
+use crate::format_14::{add_beside_schedules, delete_charged_schedules, expiry_of};
 use crate::multiplexed::{check_batch_keys, check_presence, check_wildcard};
 use crate::{released, start_copy, text};
 
@@ -219,10 +221,12 @@ fn check_store(servers: &[&Server], store: &Value) {
         // Every replica counts the stored records, including those that are only in its log.
         await_metric(servers, "wrs_task_records", count);
     }
+    let mut last_expiry = Instant::now();
     for (number, wanted) in items(&store["channels"]).iter().enumerate() {
         println!("  {}", wanted["name"]);
         let (server, channel) = (node(number).server, node(number).check_settings(wanted));
-        let is_durable = wanted["durable"] == true;
+        // A channel that `converts` is stored as one in memory, and so has no messages.
+        let is_durable = wanted["durable"] == true && wanted["converts"] != true;
         let wanted =
             &if is_restored && is_durable { with_new_cursors(server, &channel, wanted) } else { wanted.clone() };
         let stored = Stored { server, channel: &channel, wanted, is_restored, duplicates: Duplicates::of(store) };
@@ -230,7 +234,18 @@ fn check_store(servers: &[&Server], store: &Value) {
         check_retry(server, &channel, wanted);
         check_batch_keys(&node(number), wanted);
         check_presence(&node(number), wanted);
-        if wanted.get("schedules").is_some() {
+        if let Some(groups) = wanted.get("groups") {
+            stored.queue(store).check_group_counts(items(groups));
+        }
+        if wanted["converts"] == true {
+            assert_eq!(server.publish(&channel, "more").status, 200);
+        } else if let Some(pauses) = wanted.get("groupPauses") {
+            stored.queue(store).check_group_pauses(pauses);
+        } else if let Some(superseded) = wanted.get("superseded") {
+            stored.queue(store).check_superseded(superseded);
+        } else if let Some(receipts) = wanted.get("receipts") {
+            stored.queue(store).check_receipts(items(receipts));
+        } else if wanted.get("schedules").is_some() {
             stored.queue(store).check_schedules();
         } else if let Some(shrunk) = wanted.get("shrunk") {
             stored.queue(store).check_shrunk_records(shrunk);
@@ -258,10 +273,19 @@ fn check_store(servers: &[&Server], store: &Value) {
         if let Some(tokens) = wanted.get("tokens") {
             earlier::check_tokens(server, &channel, items(tokens), false);
         }
+        if wanted["kept"] == true {
+            last_expiry = last_expiry.max(expiry_of(wanted));
+        }
     }
+    std::thread::sleep(last_expiry.saturating_duration_since(Instant::now()));
     node(0).check_catalogue(store);
     if store.get("storedSchedules").is_some() {
         check_stored_schedules(&node(servers.len() - 1), store);
+    }
+    if let Some(charged) = store.get("charged") {
+        assert_eq!(add_beside_schedules(&node(0), charged), [503, 200]);
+        delete_charged_schedules(&node(0), store);
+        assert_eq!(add_beside_schedules(&node(0), charged), [200, 200]);
     }
     if store["taskRecords"].as_u64() > Some(0) {
         let (channel, wanted) = find(store, |channel| channel["finished"].is_array() && channel["drops"] != true);
@@ -467,7 +491,8 @@ impl Stored<'_> {
         if let Some(push) = self.wanted.get("push") {
             return self.check_push(push);
         }
-        let mut lists = self.wanted["lists"].clone();
+        // Of some queues, only the settings are recorded.
+        let Some(mut lists) = self.wanted.get("lists").cloned() else { return };
         if self.is_restored {
             remove_workers(&mut lists);
             for mut task in lists["leased"].as_array_mut().unwrap().split_off(0) {
@@ -490,6 +515,9 @@ impl Stored<'_> {
         }
         if let Some(order) = self.wanted.get("order") {
             self.check_order(order);
+        }
+        if let Some(ranks) = self.wanted.get("ranks") {
+            self.queue(store).check_priorities(ranks);
         }
         let reports = items(&self.wanted["reports"]);
         for (at, report) in reports.iter().enumerate() {
