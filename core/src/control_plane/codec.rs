@@ -86,6 +86,8 @@ impl Logged {
     /// Returns the protocol version required to read this entry. The [labels](super::label) of snapshots and backups follow from it.
     pub(super) fn since(&self) -> u8 {
         match &self.command {
+            #[cfg(test)]
+            command @ Command::Delete { .. } if *command == tests::newest_change() => VERSION,
             Command::Create { channel, .. } => channel.since(),
             Command::Update { channel, changes_features: true, .. } => channel.since().max(FEATURE_UPDATES_SINCE),
             Command::Update { channel, .. } => channel.since().max(UPDATES_SINCE),
@@ -444,9 +446,10 @@ pub(super) mod tests {
         })
     }
 
-    pub(in crate::control_plane) fn conversion(id: ChannelId) -> Command {
-        let storage = Some(Arc::new(Storage { key: 7, ..Storage::default() }));
-        Command::convert(id, &with_history(), Properties { storage, ..Properties::clone(&with_history()) }.into())
+    /// Stands for a change that the previous release cannot read, so that the tests of mixed versions hold in every release.
+    pub(in crate::control_plane) fn newest_change() -> Command {
+        let id = ChannelId::from_bits(0x6E65_7765_7374 << 64, ChannelId::GROUP_DIGITS_MAX);
+        Command::Delete { id, why: crate::model::catalogue::Removal::Deleted }
     }
 
     pub(in crate::control_plane) fn channel() -> impl Strategy<Value = Channel> {

@@ -25,7 +25,7 @@ use clock::{local_time, true_time};
 use disk::Disk;
 pub(super) use disk::DiskMode;
 
-use super::codec::tests::{conversion, echo, with_history};
+use super::codec::tests::{echo, newest_change, with_history};
 use super::*;
 use crate::base::id::{ChannelId, DialId};
 use crate::model::catalogue::{Catalogue, Command};
@@ -352,7 +352,7 @@ impl Sim {
 
     /// Proposes a change that the previous protocol version cannot read. It converts no channel, so applying it gives `Outcome::Absent`.
     pub(super) fn propose_newer(&mut self, n: usize) -> u64 {
-        self.propose(n, 1, conversion)
+        self.propose(n, 1, |_| newest_change())
     }
 
     pub(super) fn create_many(&mut self, n: usize, count: usize) -> u64 {
