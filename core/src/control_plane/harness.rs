@@ -350,7 +350,7 @@ impl Sim {
         self.propose(n, 1, |id| Command::create(id, with_history()))
     }
 
-    /// Proposes a change that the previous protocol version cannot read. It converts no channel, so applying it gives `Outcome::Absent`.
+    /// Proposes a change that the previous protocol version cannot read. It deletes no channel, so applying it gives `Outcome::Absent`.
     pub(super) fn propose_newer(&mut self, n: usize) -> u64 {
         self.propose(n, 1, |_| newest_change())
     }
