@@ -449,7 +449,7 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     await add('a');
     await page.getByLabel('Only this group').fill('a');
     await page.getByRole('button', { name: 'Cancel group a', exact: true }).click();
-    await soon(() => page.getByRole('dialog').locator('dd').allTextContents(), [queue, 'a', '1, and 1 leased']);
+    await soon(() => page.getByRole('dialog').locator('dd').allTextContents(), [queue, 'a', '1']);
     await add('a');
     await page.getByRole('button', { name: 'Cancel these tasks' }).click();
     await page.getByText('Cancelled 1 task.').waitFor();

@@ -84,8 +84,7 @@ function askToChangeAll(queue, action, { state, group }, { title, effect }) {
       const counts = await countTasks(queue, group);
       const numbers = (state ? [state] : WAITING).map((state) => counts[state] ?? NaN);
       const total = numbers.reduce((sum, number) => sum + number);
-      // Cancelling a whole group also ends its leased tasks, if they fail.
-      update(count, Number.isNaN(total) ? 'unknown' : exact(total), !state && Boolean(counts.leased) && `, and ${exact(counts.leased)} leased`);
+      update(count, Number.isNaN(total) ? 'unknown' : exact(total));
       asOf = counts.asOf ?? undefined;
       update(consent, ...asOf ? [html('p', { class: 'hint' }, 'Tasks that arrive after this count are not affected.')] : [
         html('p', { class: 'notice warn' }, 'The server cannot limit this change to counted tasks yet, because it is still counting those of an older release.'),

@@ -86,13 +86,7 @@ fn a_rolling_upgrade_adds_each_run_once_needs_released() {
         clock.set(hour(1));
         await_run(cluster.node(0), 1);
 
-        let scratch = Scratch::new();
-        let (file, data) = (scratch.path().join("wrs.backup"), scratch.path().join("data"));
         for index in 0..3 {
-            if index == 2 {
-                // The storage keeps the format of the release until the last node is upgraded.
-                back_up(runtime, cluster.node(0), &file).unwrap();
-            }
             cluster.kill(index);
             clock.set(hour(2 + index as u64));
             cluster.run_as(index, *runtime);
@@ -105,11 +99,13 @@ fn a_rolling_upgrade_adds_each_run_once_needs_released() {
         assert_eq!(await_run(cluster.node(1), 5), "ready");
         assert_eq!(queue(cluster.node(0))["totals"]["added"], 5);
 
-        // The released version continues from that backup, and can be upgraded again.
-        drop(cluster);
+        // The released version continues from a backup, and can be upgraded again.
+        let scratch = Scratch::new();
+        let (file, data) = (scratch.path().join("wrs.backup"), scratch.path().join("data"));
+        back_up(runtime, cluster.node(0), &file).unwrap();
         restore(&released, &file, &data, &[]).unwrap();
         let data = format!("WRS_DATA_DIR={}", data.display());
-        for (runtime, number) in [(&released, 3), (&released, 4), (runtime, 4), (runtime, 5)] {
+        for (runtime, number) in [(&released, 5), (&released, 6), (runtime, 6), (runtime, 7)] {
             clock.set(hour(number) + 60);
             let server = runtime.start(&[&settings[..], &[&data]].concat());
             await_run(&server, number);

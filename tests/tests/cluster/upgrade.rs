@@ -50,8 +50,8 @@ fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
     }
     cluster.ready();
     let mut traffic = (!own.is_empty()).then(|| (DurableTraffic::new(&cluster), RecordTraffic::new(cluster.node(0))));
-    let mut replace = |cluster: &mut Cluster, count: usize, replacement: Runtime| {
-        each_is_replaced(cluster, count, |cluster, index| {
+    let mut replace_all = |cluster: &mut Cluster, replacement: Runtime| {
+        each_is_replaced(cluster, |cluster, index| {
             history_crosses_versions(cluster);
             if let Some((durable, records)) = &mut traffic {
                 durable.before_replacing(cluster, index);
@@ -59,15 +59,11 @@ fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
             }
             cluster.run_as(index, replacement);
         });
-        assert!(cluster.running().take(count).all(|server| server.runtime.kind == replacement.kind));
+        assert!(cluster.running().all(|server| server.runtime.kind == replacement.kind));
     };
-    // Once the last node is upgraded, the load switches the storage to a format that the release lacks. A cluster in memory can still return.
-    let reversible = if own.is_empty() { 3 } else { 2 };
-    replace(&mut cluster, reversible, *runtime);
-    replace(&mut cluster, reversible, released);
-    if !own.is_empty() {
-        replace(&mut cluster, 3, *runtime);
-    }
+    replace_all(&mut cluster, *runtime);
+    // An upgrade can be rolled back as long as the cluster uses no feature that the released version lacks.
+    replace_all(&mut cluster, released);
 
     if let Some((durable, mut records)) = traffic {
         durable.finish(&cluster);
@@ -90,13 +86,13 @@ fn history_crosses_versions(cluster: &Cluster) {
     }
 }
 
-/// Restarts the first `count` nodes in turn, after `renew` has changed their configuration. Meanwhile, clients on the other two nodes
+/// Restarts each node in turn, after `renew` has changed its configuration. Meanwhile, clients on the other two nodes
 /// exchange messages and create channels.
 #[track_caller]
-fn each_is_replaced(cluster: &mut Cluster, count: usize, mut renew: impl FnMut(&mut Cluster, usize)) {
+fn each_is_replaced(cluster: &mut Cluster, mut renew: impl FnMut(&mut Cluster, usize)) {
     let channels: Vec<Channel> = (0..CHANNELS).map(|number| cluster.node(number % 3).channel("pub-sub")).collect();
     let (mut acknowledged, mut notified, mut messages) = (BTreeSet::new(), 0, 0);
-    for index in 0..count {
+    for index in 0..3 {
         let stays: Vec<usize> = (0..3).filter(|other| *other != index).collect();
         let mut loaded = Vec::new();
         for number in 0..CHANNELS {
@@ -132,7 +128,7 @@ fn each_is_replaced(cluster: &mut Cluster, count: usize, mut renew: impl FnMut(&
     println!(
         "{messages} messages and {} channels acknowledged while nodes were replaced; {notified} of {} clients asked to reconnect",
         acknowledged.len(),
-        count * CHANNELS * 4
+        3 * CHANNELS * 4
     );
     for server in cluster.running() {
         let known = ids(server);
