@@ -50,20 +50,27 @@ fn released_nodes_are_replaced(runtime: &Runtime, own: &[String]) {
     }
     cluster.ready();
     let mut traffic = (!own.is_empty()).then(|| (DurableTraffic::new(&cluster), RecordTraffic::new(cluster.node(0))));
-    let mut replace_all = |cluster: &mut Cluster, replacement: Runtime| {
+    let mut replace_all = |cluster: &mut Cluster, replacement: Runtime, controls_groups: bool| {
         each_is_replaced(cluster, |cluster, index| {
             history_crosses_versions(cluster);
             if let Some((durable, records)) = &mut traffic {
                 durable.before_replacing(cluster, index);
+                if controls_groups {
+                    cluster.running().for_each(|server| durable.check_group_controls(server));
+                }
                 records.run_stage(cluster);
             }
             cluster.run_as(index, replacement);
         });
         assert!(cluster.running().all(|server| server.runtime.kind == replacement.kind));
     };
-    replace_all(&mut cluster, *runtime);
+    replace_all(&mut cluster, *runtime, false);
     // An upgrade can be rolled back as long as the cluster uses no feature that the released version lacks.
-    replace_all(&mut cluster, released);
+    replace_all(&mut cluster, released, false);
+    if !own.is_empty() {
+        // These requests switch the storage's format once the last node is upgraded.
+        replace_all(&mut cluster, *runtime, true);
+    }
 
     if let Some((durable, mut records)) = traffic {
         durable.finish(&cluster);

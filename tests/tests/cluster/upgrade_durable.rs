@@ -87,7 +87,6 @@ impl DurableTraffic {
         }
         for server in cluster.running() {
             assert_eq!([self.resize_history(server, 500_000), self.change_history(server, CLOSABLE)], [200, 200]);
-            self.check_group_controls(server);
         }
         let ports = [1, 2].map(|step| cluster.node((replaced + step) % 3).port);
         let (history, jobs, mut confirmed) =
@@ -109,7 +108,7 @@ impl DurableTraffic {
     }
 
     /// A node of either version pauses and cancels a group, whichever leads the storage.
-    fn check_group_controls(&self, server: &Server) {
+    pub(crate) fn check_group_controls(&self, server: &Server) {
         let post = |route: &str, query: &str| insist(server.port, &self.held.below(route, query), "");
         post("pause", "&group=g");
         insist(server.port, &self.held.below("messages", "&group=g"), "paused");

@@ -19,10 +19,18 @@ pub(crate) fn has_recorded_counts(queue: &Queue, group: &Value) -> bool {
 }
 
 impl Queue<'_> {
-    /// 0.12 has marked the tasks of the leases `ending`, which were replaced, moved and cancelled while they ran. They end with their
-    /// leases, and the task of `lasting` stays. A successor inherits the `attempts` unless it is a timer.
+    /// 0.12 has marked the tasks of the leases `ending`, which were replaced, moved and cancelled while they ran. The switch to format 9
+    /// gives them their retries back, like those of `lasting`. A restore ends their leases before that, so their successors inherit `attempts`.
     pub(crate) fn check_superseded(&self, superseded: &Value) {
-        let ending = items(&superseded["ending"]).iter().map(|lease| (lease, Value::Null));
+        // A further timer finds the latest task of its name, although that is not the last of its group. It also causes the switch.
+        let [cursor, group, name] = ["cursor", "group", "name"].map(|field| text(&superseded["latest"][field]));
+        assert!(self.task(&cursor).is_object(), "{cursor}");
+        let path = format!("/messages?group={group}&replace=true&at={}", rfc_3339(Duration::from_secs(now() + 3_600)));
+        assert_eq!(self.manage("POST", &path, &[("WRS-Name", &name)], "again"), 200);
+        assert_eq!(self.task(&cursor), Value::Null);
+
+        let marked = if self.is_restored { Value::Null } else { json!("delayed") };
+        let ending = items(&superseded["ending"]).iter().map(|lease| (lease, marked.clone()));
         for (lease, state) in ending.chain([(&superseded["lasting"], json!("delayed"))]) {
             let (lease, statuses) = (text(lease), if self.is_restored { &[404, 409][..] } else { &[200] });
             let status = self.manage("POST", &format!("/leases/{lease}/nack"), &[], "");
@@ -31,15 +39,12 @@ impl Queue<'_> {
             until(&format!("{cursor} is {state}"), || (self.task(cursor)["state"] == state).then_some(()));
         }
         for (cursor, attempts) in superseded["attempts"].as_object().unwrap() {
-            assert_eq!(self.task(cursor)["attempts"], *attempts, "{cursor}");
+            assert_eq!(
+                self.task(cursor)["attempts"],
+                if self.is_restored { attempts.clone() } else { json!(0) },
+                "{cursor}"
+            );
         }
-
-        // A further timer finds the latest task of its name, although that is not the last of its group.
-        let [cursor, group, name] = ["cursor", "group", "name"].map(|field| text(&superseded["latest"][field]));
-        assert!(self.task(&cursor).is_object(), "{cursor}");
-        let path = format!("/messages?group={group}&replace=true&at={}", rfc_3339(Duration::from_secs(now() + 3_600)));
-        assert_eq!(self.manage("POST", &path, &[("WRS-Name", &name)], "again"), 200);
-        assert_eq!(self.task(&cursor), Value::Null);
     }
 
     fn task(&self, cursor: &str) -> Value {
