@@ -33,8 +33,8 @@ const json = (/** @type {string} */ _, /** @type {unknown} */ value) => value;
 
 const OPTIONS = {
   'new Relay': { retryFor: toSeconds, fetch: optional(toFunction) },
-  'new Nack': { delay: retryDelay, at: time, dead: flag },
-  'new Release': { delay: retryDelay, at: time, pause: optional(toPause) },
+  'new Nack': { delay: retryDelay, at: time, dead: flag, cause: json },
+  'new Release': { delay: retryDelay, at: time, pause: optional(toPause), cause: json },
   publish: {
     name: text,
     user: id,
@@ -118,8 +118,8 @@ export function readOptions(call, options) {
   for (const [name, value] of Object.entries(options)) {
     if (Object.hasOwn(kinds, name)) {
       read[name] = value === undefined ? value : kinds[name](name, value);
-    } else if (call === 'createFeed') {
-      // The others are settings of the channel, which the server judges.
+    } else if (call === 'createFeed' || call === 'schedule') {
+      // The server judges the other settings of a channel or a schedule, and takes back what it has listed.
       read[name] = value;
     } else {
       throw new TypeError(`${call} has no option "${name}". ${adviceOn(name, Object.keys(kinds))}`);

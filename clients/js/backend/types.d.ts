@@ -386,7 +386,7 @@ export type RetryDelay = Duration | null;
 
 /** Throw it in a handler to fail the attempt. `delay` or `at` replaces the backoff, and `dead` makes the task a dead letter. */
 export class Nack extends Error {
-  constructor(error?: unknown, options?: { delay?: RetryDelay; at?: DueTime; dead?: boolean });
+  constructor(error?: unknown, options?: { delay?: RetryDelay; at?: DueTime; dead?: boolean; cause?: unknown });
 }
 
 /**
@@ -399,8 +399,8 @@ export class Nack extends Error {
  * Without that right, the task still waits, the worker stops, and `work` rejects with the status 403.
  */
 export class Release extends Error {
-  constructor(delay?: RetryDelay, options?: { at?: DueTime; pause?: boolean | 'group' });
-  constructor(options?: { delay?: RetryDelay; at?: DueTime; pause?: boolean | 'group' });
+  constructor(delay?: RetryDelay, options?: { at?: DueTime; pause?: boolean | 'group'; cause?: unknown });
+  constructor(options?: { delay?: RetryDelay; at?: DueTime; pause?: boolean | 'group'; cause?: unknown });
 }
 
 /** The request is not from wrs, is too old, or is of another type than expected. */

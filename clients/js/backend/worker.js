@@ -42,8 +42,8 @@ export class Nack extends Error {
   /** @param {unknown} [error] @param {unknown} [options] */
   constructor(error, options) {
     if (isPlainObject(error) && options === undefined) throw refusal('error', 'given before the options', error);
-    super(isPlainObject(error) ? inspect(error) : String(error ?? ''));
-    const { delay, at, dead = false } = readOptions('new Nack', options === undefined ? {} : options);
+    const { delay, at, dead = false, ...standard } = readOptions('new Nack', options === undefined ? {} : options);
+    super(isPlainObject(error) ? inspect(error) : String(error ?? ''), standard);
     this.delay = delay;
     this.at = at;
     this.dead = dead;
@@ -56,9 +56,9 @@ export class Release extends Error {
 
   /** @param {unknown} [first] The delay, or the options. @param {unknown} [second] The options after a delay. */
   constructor(first, second) {
-    super();
     const options = isPlainObject(first) && second === undefined ? first : withDelay(first, second);
-    const { delay, at, pause = false } = readOptions('new Release', options);
+    const { delay, at, pause = false, ...standard } = readOptions('new Release', options);
+    super(undefined, standard);
     this.delay = delay;
     this.at = at;
     this.pause = pause;

@@ -436,7 +436,8 @@ describe('jobs', { timeout: 2 * PATIENCE_MS }, () => {
     const { next, ...created } = await relay.schedule('digest', definition);
     assert.deepEqual(created, { ...definition, name: 'digest', last: null, lastState: null, source: 'api' });
     assert.equal((await relay.schedule('digest', { queue, cron: definition.cron })).next, next + 3600_000);
-    await assert.rejects(relay.schedule('digest', { ...definition, tz: 'UTC' }), /no option "tz"/);
+    assert.equal((await relay.schedule('digest', { ...created, next, cron: '@daily' })).cron, '@daily');
+    await assert.rejects(relay.schedule('digest', { ...definition, tz: 'UTC' }), { status: 400 });
     await assert.rejects(relay.unschedule('../channels/a'), { code: 'bad-name' });
     assert.deepEqual([await relay.unschedule('digest'), await relay.unschedule('digest')], [true, false]);
   });

@@ -29,8 +29,6 @@ test('every call refuses an unknown option, and sends nothing', async (t) => {
     (options) => relay.recheck(options),
     (options) => relay.pause('a', 30, options),
     (options) => relay.result('a', 'a-1', options),
-    (options) => relay.schedule('a', 'a', '@daily', options),
-    (options) => relay.schedule('a', { queue: 'a', cron: '@daily', ...options }),
     ...['closeStream', 'history', 'follow', 'followFeed', 'groups', 'resume'].map(
       (method) => (options) => relay[method]('a', options),
     ),
@@ -55,6 +53,13 @@ test('the error names the right place', async (t) => {
     const message = `publish has no option "${name}". ${advice}`;
     await assert.rejects(relay.publish('a', '', { key: 'known', [name]: 7 }), { message });
   }
+});
+
+test('Nack and Release take the cause of an Error', () => {
+  const cause = new Error('declined');
+  const [nack, release] = [new Nack('no', { dead: true, cause }), new Release(30, { cause })];
+  assert.deepEqual([nack.dead, nack.cause, release.delay, release.cause], [true, cause, 30, cause]);
+  assert.ok(!('cause' in new Nack('no')));
 });
 
 test('signToken drops no list of rights', () => {
