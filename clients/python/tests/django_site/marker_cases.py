@@ -272,13 +272,24 @@ def test_a_transaction_that_may_not_insert_a_marker_stores_no_task_and_remains_u
 
 
 @only_postgresql
-def test_markers_use_no_subtransactions():
+def test_only_the_first_markers_use_subtransactions():
     with transaction.atomic(), connections["default"].cursor() as query:
-        for _ in range(3):
+        for _ in range(_markers.SAVEPOINTS_MAX + 3):
             echo.enqueue()
-        # A row of a subtransaction would have the id of that.
+        # A row of a subtransaction has the id of that.
         query.execute("SELECT count(*) FROM wrs_client_marker WHERE xmin = pg_current_xact_id()::xid")
         assert query.fetchone() == (3,)
+
+
+@only_postgresql
+def test_a_marker_that_fails_cancels_its_task_and_leaves_the_transaction_usable(server):
+    with transaction.atomic(), connections["default"].cursor() as query:
+        result = echo.enqueue()
+        query.execute("ALTER TABLE wrs_client_marker ADD CONSTRAINT refusal CHECK (false) NOT VALID")
+        with pytest.raises(DatabaseError, match="refusal"):
+            echo.enqueue()
+        query.execute("ALTER TABLE wrs_client_marker DROP CONSTRAINT refusal")
+    assert (tasks(server, QUEUE), run_tasks(), refreshed(result).status) == ([("ready", 0)], 1, "SUCCESSFUL")
 
 
 def test_a_database_error_in_the_worker_only_fails_the_attempt(server, monkeypatch):

@@ -244,6 +244,14 @@ def test_polling_starts_no_task_and_raises_after_ten_polls_and_five_seconds(stat
     assert states() == ["delayed" if delay else "ready"] * 2
 
 
+def test_an_earlier_commit_hook_can_wait_for_a_task(states):
+    seen = []
+    with transaction.atomic():
+        transaction.on_commit(lambda: (result.refresh(), seen.extend(states())))
+        result = echo.enqueue()
+    assert seen == ["ready"]
+
+
 def test_a_transaction_can_poll_the_tasks_that_do_not_wait_for_it(monkeypatch):
     monkeypatch.setattr(_transactions, "WAITING_SECONDS", 0)
     with transaction.atomic():

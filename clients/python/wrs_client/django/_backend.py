@@ -125,8 +125,6 @@ class Backend(BaseTaskBackend):
         # Django accepts a whole number as a float.
         priority = int(task.priority)
         cursor = relay.publish(channel, invocation.sign(), name=invocation.name, delay=delay, priority=priority).cursor
-        if cursor:
-            markers.insert(relay, channel, cursor)
         result = new_result(task, self.alias, invocation, cursor)
         if transactions and cursor:
             pending = _transactions.PendingTask(relay, channel, cursor, markers, run_after, bool(committing))

@@ -48,6 +48,8 @@ NOT_COMMITTED = (
     "If it still commits, retry the task."
 )
 TABLE = "wrs_client_marker"
+# PostgreSQL slows down once a transaction has written inside more than 64 savepoints, and the application needs some too.
+SAVEPOINTS_MAX = 16
 # It fails as the insert of a marker would. Because it writes nothing, PostgreSQL does not count its savepoint as a subtransaction.
 INSERT_NOTHING = f"INSERT INTO {TABLE} SELECT * FROM {TABLE} WHERE 1 = 0"
 # A tenant has a table of its own if its search path omits the shared schema.
@@ -143,10 +145,10 @@ class NewMarkers:
     def nonce(self) -> str:
         return "_".join([self.key, *map(_tag, self.aliases)])
 
-    def insert(self, relay: Relay, channel: str, cursor: str) -> None:
+    def insert(self, relay: Relay, channel: str, cursor: str, *, earlier_tasks: int) -> None:
         """Call this after the publish, so that a task whose `enqueue` has raised lacks a marker, and never runs.
 
-        It uses no savepoint, because PostgreSQL slows down once a transaction has written inside more than 64 of them.
+        A savepoint keeps the transaction usable if the insert fails. Only its first tasks get one.
         """
         if self.aliases:
             # With these, a worker can find out when the task has ended.
@@ -154,7 +156,8 @@ class NewMarkers:
             self.fields |= {"queue_id": queue_id, "cursor": cursor}
         for alias in self.aliases:
             if alias not in self.deferred and not connections[alias].needs_rollback:
-                with table(alias) as rows:
+                savepoint = earlier_tasks < SAVEPOINTS_MAX
+                with table(alias) as rows, transaction.atomic(alias, savepoint=savepoint):
                     # Unlike `create`, this sends no signal, whose receiver could enqueue another task.
                     rows.bulk_create([rows.model(**self.row(alias))])
 

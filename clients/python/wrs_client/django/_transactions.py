@@ -4,6 +4,7 @@ The task is stored at once with a delay, which the commit ends. `enqueue` can th
 its commit loses no task. If a start or a cancellation does not happen, the task's markers still decide whether it runs.
 """
 
+import contextlib
 import functools
 import itertools
 import os
@@ -239,6 +240,15 @@ def check_token(relay: Relay, channel: str) -> None:
 
 
 def settle_with(transactions: list[Any], result_id: str, task: PendingTask) -> None:
+    """Inserts the task's markers, and ties it to the end of its transactions."""
+    earlier_tasks = max((len(each.tasks) for each in _observers()), default=0)
+    try:
+        task.markers.insert(task.relay, task.channel, task.cursor, earlier_tasks=earlier_tasks)
+    except Exception:
+        # Without its markers the task can never run, and would otherwise become a dead letter.
+        with contextlib.suppress(RelayError):
+            _request(task.relay, task.channel, task.cursor, "cancel")
+        raise
     # A connection that is already lost cancels the task at once, so it must come last.
     for connection in sorted(transactions, key=lambda each: each.closed_in_transaction):
         if not hasattr(connection, "_wrs_observer"):
@@ -258,6 +268,9 @@ def count_poll(result_id: str) -> None:
     task = next((each.tasks[result_id] for each in _observers() if result_id in each.tasks), None)
     if not (task and task.is_held and task.process == os.getpid()):
         return
+    if not task.uncommitted:
+        # The caller is a commit hook that precedes the task's own.
+        return _start([task])
     task.polls += 1
     task.first_polled_at = task.first_polled_at or time.monotonic()
     if task.polls >= WAITING_POLLS and time.monotonic() - task.first_polled_at >= WAITING_SECONDS:
