@@ -120,7 +120,7 @@ pub use crate::happy_eyeballs::first_connected;
 #[doc(hidden)]
 pub use crate::http::call_awaiting_response;
 #[doc(hidden)]
-pub use crate::outbox::run_outbox;
+pub use crate::outbox::{OutboxCommand, run_outbox};
 pub use crate::program::{command_line, name_program, program};
 #[doc(hidden)]
 pub use crate::restore::{RestoreRequest, run_restore};

@@ -36,6 +36,9 @@ pub const PAIRS_MAX: usize = 1_000;
 /// It confers no rights. In a batch from it, the first failure of a channel gives the channel's later messages 424, and each failure has
 /// its `detail`.
 pub const OWN_CLIENT: IpAddr = IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1));
+/// The header that limits a batch from [`OWN_CLIENT`]. It has the [`Time`](crate::time::Time) after which nothing more is published, a
+/// space, and how long the batch may take. Both are in nanoseconds.
+pub const DEADLINE_HEADER: &str = "x-deadline";
 /// The total payload size of all pairs is limited to this multiple of `WRS_MAX_MESSAGE_SIZE`.
 pub(crate) const PAYLOAD_FACTOR: usize = 16;
 /// The maximum length of a channel name or id in a request. The response repeats it in the pair's result.

@@ -21,6 +21,7 @@ use crate::base::time::Time;
 use crate::control_plane::offline;
 use crate::effect::FileName;
 use crate::model::catalogue::{Catalogue, Command};
+use crate::model::installation::Installation;
 use crate::model::storage::{StorageCommand, StorageState};
 use crate::webhook::HookChange;
 
@@ -40,6 +41,11 @@ impl Contents {
     /// Whether a durable channel exists or has existed.
     pub fn has_storage(&self) -> bool {
         self.0.storage().is_in_use() || self.durable_channels() > 0
+    }
+
+    /// The id by which the node or its cluster owns an outbox table.
+    pub fn installation(&self) -> Option<Installation> {
+        self.0.installation()
     }
 
     /// The partition that had the durable channels.
@@ -82,6 +88,9 @@ impl Contents {
     ) -> Vec<(FileName, Bytes)> {
         let storage = StorageState { founding, ..self.0.storage().clone() };
         self.0.apply(Time::ZERO, 0, &Command::Storage(StorageCommand::Replace(storage)));
+        // A copy must not pass for the owner of the original's outbox.
+        let (old, new) = (self.0.installation(), Some(Installation::new(random.bits(), true)));
+        self.0.apply(Time::ZERO, 0, &Command::Identify { old, new });
         offline::bootstrap(self.0, node, random)
     }
 }

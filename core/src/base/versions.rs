@@ -8,3 +8,5 @@ pub(crate) const FORMAT_9_SINCE: u8 = 15;
 pub(crate) const LEAVING_QUOTA_SINCE: u8 = 15;
 /// A conversion can end with the channel still in memory (`Channel::unsealed` and `Properties::is_postponed`).
 pub(crate) const UNSEALING_SINCE: u8 = 15;
+/// The id by which an installation owns an outbox table (`Command::Identify`).
+pub(crate) const INSTALLATIONS_SINCE: u8 = 15;

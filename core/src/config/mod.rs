@@ -302,6 +302,12 @@ impl Options {
         self.config.outbox.as_ref()
     }
 
+    /// Returns whether a server with these options may own an outbox table. Its namespaces must have been loaded.
+    pub fn may_own_outbox(&self, config: &Config) -> bool {
+        let config = self.to_internal(config);
+        crate::users::namespaces::Namespaces::of(&config).may_own_outbox(&config)
+    }
+
     /// Returns `WRS_OUTBOX_TABLE`.
     pub fn outbox_table(&self) -> &str {
         &self.config.outbox_table

@@ -12,8 +12,9 @@ use super::storage_codec;
 use crate::auth::admission::TokenHash;
 use crate::auth::tokens::{Permissions, ScopedToken, ScopedTokenId};
 use crate::base::id::{ChannelId, NodeSession};
-use crate::base::versions::{FORMAT_9_SINCE, UNSEALING_SINCE};
+use crate::base::versions::{FORMAT_9_SINCE, INSTALLATIONS_SINCE, UNSEALING_SINCE};
 use crate::model::catalogue::{Command, CreationLimits, Removal};
+use crate::model::installation::Installation;
 use crate::model::members::NodeChange;
 use crate::model::revocations::{Revocation, is_user};
 use crate::model::storage::{StorageCommand, StorageState};
@@ -58,6 +59,7 @@ const CREATE_WHOLE: u8 = 24;
 /// An empty, durable channel replaces one in memory.
 const REPLACE: u8 = 25;
 const CONVERT: u8 = 26;
+const IDENTIFY: u8 = 0x30;
 const HOOK_WITH_OPTIONS: u8 = 0x60;
 
 /// The error for a change that some member cannot read. It can be proposed once all members support the newer version.
@@ -100,6 +102,7 @@ impl Logged {
             Command::Hook { .. } => WEBHOOKS_SINCE,
             Command::Admit { .. } | Command::Revoke { .. } => SCOPED_TOKENS_SINCE,
             Command::RevokeUser { .. } | Command::LiftRevocation { .. } => APPS_SINCE,
+            Command::Identify { .. } => INSTALLATIONS_SINCE,
             Command::Storage(StorageCommand::LeaseKeyOffered) => 7,
             Command::Storage(StorageCommand::Version8Used) => 8,
             Command::Storage(StorageCommand::Version9Used) => 9,
@@ -170,6 +173,18 @@ pub(crate) fn decode(bytes: &Bytes) -> Option<Logged> {
         return None;
     }
     reader.end(logged)
+}
+
+pub(super) fn put_installation(out: &mut BytesMut, installation: Option<Installation>) {
+    out.put_u64_le(installation.map_or(0, |installation| installation.id.get()));
+    out.extend(installation.map(|installation| u8::from(installation.is_restored)));
+}
+
+pub(super) fn read_installation(reader: &mut Reader) -> Option<Option<Installation>> {
+    Some(match reader.u64()? {
+        0 => None,
+        id => Some(Installation::new(id, reader.flag()?)),
+    })
 }
 
 fn put_command(out: &mut BytesMut, command: &Command) {
@@ -254,6 +269,11 @@ fn put_command(out: &mut BytesMut, command: &Command) {
         Command::LiftRevocation { user } => {
             out.put_u8(LIFT_REVOCATION);
             put_blob(out, user.as_bytes());
+        }
+        Command::Identify { old, new } => {
+            out.put_u8(IDENTIFY);
+            put_installation(out, *old);
+            put_installation(out, *new);
         }
         Command::Storage(command) => storage_codec::put_command(out, command),
         Command::Node(NodeChange::Join { node, member }) => {
@@ -341,6 +361,7 @@ fn read_command(reader: &mut Reader, version: u8) -> Option<Command> {
             let (user, revocation) = read_revocation(reader)?;
             Command::RevokeUser { user, revocation, at: reader.u64()? }
         }
+        IDENTIFY => Command::Identify { old: read_installation(reader)?, new: read_installation(reader)? },
         LIFT_REVOCATION => Command::LiftRevocation { user: read_user(reader)? },
         kind @ storage_codec::FOUND..=storage_codec::FORMAT_9_USED => {
             Command::Storage(storage_codec::read_command(kind, reader)?)

@@ -18,6 +18,7 @@ use crate::model::channel::Channel;
 use crate::model::members::Members;
 use crate::model::operator::{DiskTrouble, Done, Refused};
 use crate::model::revocations::Revocation;
+use crate::model::installation::Installation;
 use crate::model::storage::StorageState;
 use crate::peer_message::Ticket;
 use crate::settings::NodeAddress;
@@ -128,6 +129,7 @@ pub(crate) struct State {
     /// The token revocations, by user.
     pub(crate) revocations: BoxedMap<Arc<str>, Revocation>,
     pub(crate) storage: StorageState,
+    pub(crate) installation: Option<Installation>,
     pub(crate) members: Members,
     /// Whether this node has left its cluster. Its previous state then belongs to another cluster and is not an older
     /// version of this state. The nodes of that cluster are still live, and may be encountered again.

@@ -37,7 +37,8 @@ pub(super) fn of_rest(catalogue: &Catalogue) -> u8 {
         at: 0,
     });
     let storage = Some(catalogue.storage()).filter(|storage| storage.is_in_use());
-    of_commands(revocations.chain(storage.map(|storage| Command::Storage(StorageCommand::Replace(storage.clone())))))
+    let installation = catalogue.installation().map(|new| Command::Identify { old: None, new: Some(new) });
+    of_commands(revocations.chain(installation).chain(storage.map(|storage| Command::Storage(StorageCommand::Replace(storage.clone())))))
 }
 
 /// Returns the label of a snapshot if only a newer release can read it.

@@ -17,6 +17,7 @@ use crate::base::time::Time;
 use crate::effect::FileName;
 use crate::model::catalogue::{Catalogue, Command};
 use crate::model::channel::Channel;
+use crate::model::installation::Installation;
 use crate::model::name::ChannelName;
 use crate::model::revocations::Revocation;
 use crate::model::settings_tests::examples;
@@ -73,6 +74,7 @@ fn every_kind_of_record_raises_the_label() {
             Command::RevokeUser { user: Arc::from("ada"), revocation: Revocation { not_before: 5, expires: 8 }, at: 0 },
             5,
         ),
+        (Command::Identify { old: None, new: Some(Installation::new(7, true)) }, 15),
         (storage(6), 6),
         (storage(7), FORMAT_7_SINCE),
         (storage(8), FORMAT_8_SINCE),

@@ -80,7 +80,7 @@ pub(crate) fn read_snapshot(bytes: &Bytes) -> Option<Catalogue> {
 }
 
 fn catalogue_of(state: State) -> Catalogue {
-    let State { channels, hooks, scoped_tokens, revocations, storage, number: _, members: _, left: _ } = state;
+    let State { channels, hooks, scoped_tokens, revocations, storage, installation, number: _, members: _, left: _ } = state;
     let mut catalogue = Catalogue::new();
     let mut apply = |command| _ = catalogue.apply(Time::ZERO, 0, &command);
     for (id, channel) in channels {
@@ -96,6 +96,7 @@ fn catalogue_of(state: State) -> Catalogue {
         apply(Command::RevokeUser { user, revocation, at: 0 });
     }
     apply(Command::Storage(StorageCommand::Replace(storage)));
+    apply(Command::Identify { old: None, new: installation });
     catalogue
 }
 

@@ -20,6 +20,7 @@
 //! - 7: a revocation
 //! - 8: the storage settings of the preceding channel
 //! - 9: the revision and the creator of the preceding channel
+//! - 0x30: the id of the installation
 //! - 0x40: the preceding channel has `presenceState`
 //! - 0x41: the preceding channel is shared
 //! - 0x42: the preceding channel is customized
@@ -38,12 +39,12 @@ use std::collections::BTreeSet;
 use bytes::{BufMut, Bytes, BytesMut};
 use wrs_raft::{Input, SnapshotMeta};
 
-use super::codec::{VERSION, put_revocation, put_scoped_token, read_revocation, read_scoped_token};
+use super::codec::{VERSION, put_installation, read_installation, put_revocation, put_scoped_token, read_revocation, read_scoped_token};
 use super::{Cluster, Directive, State, label, storage_codec};
 use crate::auth::tokens::ScopedToken;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeSession};
-use crate::base::versions::{LEAVING_QUOTA_SINCE, UNSEALING_SINCE};
+use crate::base::versions::{INSTALLATIONS_SINCE, LEAVING_QUOTA_SINCE, UNSEALING_SINCE};
 use crate::model::catalogue::{Catalogue, Command};
 use crate::model::channel::{Channel, Properties};
 use crate::model::chosen::Chosen;
@@ -70,6 +71,7 @@ const ATTRIBUTES: u8 = 6;
 const REVOCATION: u8 = 7;
 const STORAGE_SETTINGS: u8 = 8;
 const REVISION: u8 = 9;
+const INSTALLATION: u8 = 0x30;
 const PRESENCE_STATE: u8 = 0x40;
 const SHARED: u8 = 0x41;
 const CUSTOMIZED: u8 = 0x42;
@@ -154,7 +156,7 @@ impl Builder {
             }
             Command::Reset => *self = Builder::new(),
             // These are written after the last slice.
-            Command::RevokeUser { .. } | Command::LiftRevocation { .. } | Command::Storage(_) | Command::Node(_) => {}
+            Command::RevokeUser { .. } | Command::LiftRevocation { .. } | Command::Storage(_) | Command::Identify { .. } | Command::Node(_) => {}
         }
     }
 
@@ -172,7 +174,12 @@ impl Builder {
         }
     }
 
+    /// Writes the state of the storage, and the id of the installation.
     pub(super) fn add_storage(&mut self, catalogue: &Catalogue) {
+        if catalogue.installation().is_some() {
+            self.out.put_u8(INSTALLATION);
+            put_installation(&mut self.out, catalogue.installation());
+        }
         if catalogue.storage().is_in_use() {
             self.out.put_u8(STORAGE);
             storage_codec::put_state(&mut self.out, catalogue.storage());
@@ -400,6 +407,7 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
             LEFT_QUOTA if log_version >= LEAVING_QUOTA_SINCE => channels.get_mut(&last?)?.has_left_quota = true,
             FEED if log_version >= UPDATES_SINCE => read_feed(&mut reader, channels.get_mut(&last?)?)?,
             STORAGE if log_version >= STORAGE_SINCE => state.storage = storage_codec::read_state(&mut reader)?,
+            INSTALLATION if log_version >= INSTALLATIONS_SINCE => state.installation = read_installation(&mut reader)?,
             TRAILER => break,
             _ => return None,
         }

@@ -13,6 +13,7 @@ use super::channel::{Channel, Conversion, Properties};
 use super::durable_names::DurableNames;
 use super::feed::Feed;
 use super::feed_index::Feeds;
+use super::installation::Installation;
 use super::members::NodeChange;
 use super::name::ChannelName;
 use super::names::Names;
@@ -93,6 +94,11 @@ pub(crate) enum Command {
         user: Arc<str>,
     },
     Storage(StorageCommand),
+    /// Replaces the installation's id. The outcome is [`Outcome::Taken`] unless that is `old`.
+    Identify {
+        old: Option<Installation>,
+        new: Option<Installation>,
+    },
     /// Changes cluster membership. The catalogue is unaffected.
     Node(NodeChange),
 }
@@ -227,6 +233,7 @@ pub(crate) struct Catalogue {
     names: Names,
     revocations: Revocations,
     storage: StorageState,
+    installation: Option<Installation>,
     durable: SharedMap<ChannelId, u64>,
     durable_names: DurableNames,
     shared: SharedMap<ChannelId, ()>,
@@ -282,6 +289,11 @@ impl Catalogue {
             Command::LiftRevocation { user } => noted_or(self.revocations.remove(user).is_some(), Outcome::Absent),
             Command::Storage(command) => {
                 self.storage.apply(command);
+                Outcome::Noted
+            }
+            Command::Identify { old, .. } if *old != self.installation => Outcome::Taken,
+            Command::Identify { new, .. } => {
+                self.installation = *new;
                 Outcome::Noted
             }
             Command::Node(_) => Outcome::Noted,
@@ -610,6 +622,10 @@ impl Catalogue {
 
     pub(crate) fn durable_names(&self) -> &DurableNames {
         &self.durable_names
+    }
+
+    pub(crate) fn installation(&self) -> Option<Installation> {
+        self.installation
     }
 
     pub(crate) fn storage(&self) -> &StorageState {

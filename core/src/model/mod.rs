@@ -12,6 +12,7 @@ pub(crate) mod feed;
 pub(crate) mod feed_index;
 pub(crate) mod generations;
 pub(crate) mod inheritance;
+pub(crate) mod installation;
 pub(crate) mod leases;
 pub(crate) mod members;
 mod names;

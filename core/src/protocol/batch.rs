@@ -9,6 +9,7 @@
 //! advance for copies up to the size of its body, or of a small message. With more, each step waits until there is room. The requests take turns, so
 //! that a short one does not wait for the whole of the long ones.
 
+mod deadline;
 mod gathered;
 mod order;
 mod request;
@@ -24,7 +25,7 @@ use super::adapter::{Adapter, NodeEvent};
 use super::io::{AdapterTimer, Io};
 use super::request::{HttpRequest, authenticate};
 use super::tasks::Task;
-use crate::api::batch::{put_results, read_batch};
+use crate::api::batch::{OWN_CLIENT, put_results, read_batch};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::api::{Receipts, Response};
@@ -36,6 +37,7 @@ use crate::broker::bus::interface::{AdapterId, Key, Notification, PartReceipt, T
 use crate::model::name::ChannelName;
 use crate::telemetry::metrics::Limit;
 use crate::transport::SMALL_MESSAGE;
+use deadline::Deadline;
 use gathered::Gathered;
 use request::{Append, Awaited, Batch, Client};
 
@@ -109,9 +111,10 @@ impl Batches {
         }
         let (tag, conn) = (new_tag(io), request.conn());
         let delay = io.delay_publish(conn, || pairs);
-        io.defer(request.stream, tag, ChannelId::of_hash([0; 12]), delay.unwrap_or(io.cx.now + BATCH_TIMEOUT));
-        let client = Client { conn, from: request.from, principal };
-        let batch = Batch::new(client, content, delay.is_some(), charge, &io.cx.env.hash_key);
+        let deadline = if request.from == OWN_CLIENT { Deadline::read(request.head) } else { None };
+        let client = Client { conn, from: request.from, principal, deadline };
+        let mut batch = Batch::new(client, content, delay.is_some(), charge, &io.cx.env.hash_key);
+        io.defer(request.stream, tag, ChannelId::of_hash([0; 12]), delay.unwrap_or_else(|| batch.timeout(io.cx.now)));
         self.batches.insert(tag.key, Box::new(batch));
         if delay.is_none() {
             self.begin(io, tag.key);
@@ -141,13 +144,17 @@ impl Batches {
     /// Starts the next pairs of a batch. Returns the work that this took, beside the cost of a task.
     fn step(&mut self, io: &mut Io, key: Key) -> Option<usize> {
         let batch = self.batches.get_mut(&key)?;
+        // After a freeze, this task can run before the timer that ends the batch.
+        if batch.client().deadline.is_some_and(|deadline| deadline.has_passed(io.cx.now)) {
+            return None;
+        }
         if batch.exceeds_charge() {
             if !self.waiting.is_empty() || !has_room_for_copies(io) {
                 self.waiting.push(key);
                 self.check_room_later(io);
                 return None;
             }
-            io.set_deadline(batch.client().conn, io.cx.now + BATCH_TIMEOUT);
+            io.set_deadline(batch.client().conn, batch.timeout(io.cx.now));
         }
         let (mut pairs, mut bytes, pairs_max) = (0, 0, step_size(io.cx.config.list_chunk));
         let mut gathered = Gathered::default();
@@ -265,7 +272,7 @@ impl Adapter for Batches {
         match (purpose, notification) {
             (Purpose::Receipt(append), result) => {
                 if batch.on_result(io, &append, result) {
-                    io.set_deadline(batch.client().conn, io.cx.now + BATCH_TIMEOUT);
+                    io.set_deadline(batch.client().conn, batch.timeout(io.cx.now));
                 }
             }
             (Purpose::Creation(name), Notification::Opened(result)) => {
@@ -313,7 +320,7 @@ impl Adapter for Batches {
     fn on_request_timeout(&mut self, io: &mut Io, key: Key) {
         let Some(batch) = self.batches.get_mut(&key) else { return };
         if batch.end_delay() {
-            io.set_deadline(batch.client().conn, io.cx.now + BATCH_TIMEOUT);
+            io.set_deadline(batch.client().conn, batch.timeout(io.cx.now));
             self.begin(io, key);
         } else if self.waiting.contains(&key) {
             io.limit_reached(Limit::ClientMemory);

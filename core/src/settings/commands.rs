@@ -50,7 +50,7 @@ impl Subcommand {
         (Subcommand::Check, "check", "validate the settings and print their values"),
         (Subcommand::Settings, "settings", "list every setting with its flag and variable"),
         (Subcommand::Jwt, "jwt", "sign a user's token for development"),
-        (Subcommand::Outbox, "outbox", "print the SQL that creates the outbox table"),
+        (Subcommand::Outbox, "outbox", "print the SQL of the outbox table, or adopt the table"),
         (Subcommand::TestServer, "test-server", "start a temporary server for tests"),
         (Subcommand::Completions, "completions", "print shell completions for bash, zsh or fish"),
         (Subcommand::Man, "man", "print the manual page"),

@@ -14,7 +14,7 @@ macro_rules! export {
 export! {
     api = api { WorkerRequest, Posted, PusherCall, PusherOperation, ReadHistory, StreamOptions }
     backup = backup { Contents, MAGIC, Reader }
-    batch = api::batch { OWN_CLIENT, PAIRS_MAX }
+    batch = api::batch { DEADLINE_HEADER, OWN_CLIENT, PAIRS_MAX }
     channel_settings = model::settings { QUEUE_FIELDS, SETTING_NAMES }
     control_plane = control_plane { Founders, VERSION }
     cursor = base::cursor { Cursor, Since }
@@ -22,6 +22,7 @@ export! {
     error_list = base::error_list { ErrorList }
     errors = base::error_code { ERROR_CODES, ErrorDescription }
     id = base::id { ChannelId, ClientId, NodeId, NodeSession }
+    installation = model::installation { Installation }
     members = model::members { Member, Members, NodeChange }
     metrics = telemetry::metrics { Counter, Gauge, Metrics }
     name = base::name { explain_invalid, invalid_rest }

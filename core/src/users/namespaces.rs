@@ -425,6 +425,12 @@ impl Namespaces {
         }
     }
 
+    /// Whether the server may own an outbox table. One with an engine and only shared namespaces is a relay, whatever it stores.
+    pub(crate) fn may_own_outbox(&self, config: &Config) -> bool {
+        let is_relay = config.engine.is_some() && self.iter().all(|(_, namespace)| namespace.settings.shared);
+        config.data_dir.is_some() && !config.is_test_server && !is_relay
+    }
+
     pub(crate) fn first_shared(&self) -> Option<&str> {
         self.iter().find(|(_, namespace)| namespace.settings.shared).map(|(name, _)| name)
     }

@@ -30,7 +30,7 @@ use crate::server::test_server::TestServer;
 use crate::services::disk::Directory;
 use crate::services::engine;
 use crate::services::http_client::WebhookSender;
-use crate::services::outbox;
+use crate::services::outbox::{self, commands::Finding};
 use crate::services::reload::read_file;
 use crate::services::storage::{capacity_warning, check_migration};
 use crate::services::usage::Meter;
@@ -63,7 +63,12 @@ pub fn main_with_options(
                 return wrs_client::run_restore(&arguments, &config, crate::services::restore::restore);
             }
             Command::Client(Subcommand::Outbox, arguments) => {
-                return wrs_client::run_outbox(&arguments, &options, outbox::schema);
+                return wrs_client::run_outbox(&arguments, config, &options.clone(), |command, config| {
+                    if command.adopts {
+                        access::prepare(&mut options, config, read_file)?;
+                    }
+                    outbox::commands::run(command, config, &options)
+                });
             }
             Command::Client(Subcommand::TestServer, arguments) => match TestServerRequest::parse(&arguments) {
                 Ok(request) => run_test_server(&request, &host, serve),
@@ -155,9 +160,11 @@ fn print_check(config: &Config, mut options: Options, warnings: Vec<String>) -> 
         print_line(&format!("The engine is suitable for shared channels: {}", findings.primaries.join(", ")))?;
         warnings.extend(findings.warnings.iter().map(|warning| explain(&options, &format!("WRS_ENGINE: {warning}"))));
     }
-    let outbox = outbox::check(&options);
-    if let Ok(Some(table)) = &outbox {
-        print_line(&format!("The outbox table {table} is usable."))?;
+    let outbox = outbox::commands::check(config, &options);
+    match &outbox {
+        Ok(Some(Finding::Usable(table))) => print_line(&format!("The outbox table {table} is usable."))?,
+        Ok(Some(Finding::Foreign(why))) => warnings.push(explain(&options, &format!("WRS_OUTBOX: {why}"))),
+        Ok(None) | Err(_) => {}
     }
     let program = wrs_client::program();
     let mut lines = warnings.iter();
@@ -165,7 +172,7 @@ fn print_check(config: &Config, mut options: Options, warnings: Vec<String>) -> 
         .try_for_each(|warning| writeln!(io::stderr(), "{program}: warning: {warning}"))
         .map_err(Failure::cannot("cannot write to standard error"))?;
     engine.map(drop).map_err(Failure::cannot(explain(&options, "WRS_ENGINE is not usable")))?;
-    outbox.map(drop).map_err(Failure::cannot(explain(&options, "WRS_OUTBOX is not usable")))
+    outbox.map(drop).map_err(io::Error::other).map_err(Failure::cannot(explain(&options, "WRS_OUTBOX is not usable")))
 }
 
 /// Prints the result of a command. It may block, because the process has nothing else to do.

@@ -21,6 +21,7 @@ enum Stage {
     OldChannels(Option<ChannelId>),
     NewChannels,
     Revocations,
+    Installation,
     Storage,
     Webhooks,
     Tokens,
@@ -66,7 +67,11 @@ impl Restoration {
                     new.filter_map(|(id, channel)| changes::creation_or_update(catalogue, id, channel)).collect();
                 (differences, if compared < limit { Stage::Revocations } else { Stage::NewChannels })
             }
-            Stage::Revocations => (changes::revocation_changes(catalogue, &state.revocations), Stage::Storage),
+            Stage::Revocations => (changes::revocation_changes(catalogue, &state.revocations), Stage::Installation),
+            Stage::Installation => {
+                let (old, new) = (catalogue.installation(), state.installation);
+                (Vec::from_iter((old != new).then_some(Command::Identify { old, new })), Stage::Storage)
+            }
             Stage::Storage if *catalogue.storage() == state.storage => (Vec::new(), Stage::Webhooks),
             Stage::Storage => {
                 (vec![Command::Storage(StorageCommand::Replace(take(&mut state.storage)))], Stage::Webhooks)

@@ -11,9 +11,10 @@ use std::sync::Arc;
 use ::http::{Method, StatusCode};
 use smallvec::SmallVec;
 
+use super::deadline::Deadline;
 use super::gathered::{Gathered, Message};
 use super::order::GroupOrder;
-use super::{ID, new_tag};
+use super::{BATCH_TIMEOUT, ID, new_tag};
 use crate::api::batch::{BatchEntry, BatchRequest, OWN_CLIENT, Receipt};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
@@ -23,6 +24,7 @@ use crate::auth::grant::{Denied, Grant, Intent};
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ConnId};
 use crate::base::lookup_map::{HashKey, KeyedMap};
+use crate::base::time::Time;
 use crate::broker::bus::interface::{Notification, Tag};
 use crate::broker::clients::publishes::Publisher;
 use crate::broker::router::table::FirstHop;
@@ -83,6 +85,7 @@ pub(super) struct Client {
     pub(super) conn: ConnId,
     pub(super) from: IpAddr,
     pub(super) principal: Principal,
+    pub(super) deadline: Option<Deadline>,
 }
 
 impl Client {
@@ -149,6 +152,11 @@ impl Batch {
 
     pub(super) fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// When the batch times out, if it starts or makes progress now.
+    pub(super) fn timeout(&mut self, now: Time) -> Time {
+        self.client.deadline.as_mut().map_or(now + BATCH_TIMEOUT, |deadline| deadline.start(now))
     }
 
     pub(super) fn wants_strict_keys(&self) -> bool {
@@ -283,7 +291,7 @@ impl Batch {
         gathered: Option<&mut Gathered>,
     ) -> Result<Started, Problem> {
         let (_, entry) = self.request.pair(index).ok_or_else(Problem::no_channel)?;
-        let (Client { conn, from, principal }, catalogue) = (&self.client, io.broker.catalogue());
+        let (Client { conn, from, principal, .. }, catalogue) = (&self.client, io.broker.catalogue());
         if !principal.has_api_token() && is_guarded(io.cx.config, catalogue, &Method::POST, &target, "/messages") {
             return Err(Problem::guarded_channel(principal.has_other_token()));
         }

@@ -7,6 +7,7 @@ mod channels;
 mod cluster;
 mod dead_letters;
 mod deletions;
+mod installation;
 mod largest;
 mod namespaces;
 mod removal;
@@ -24,6 +25,7 @@ use ::http::StatusCode;
 use super::adapter::{Adapter, NodeEvent};
 use super::io::{AdapterTimer, Io};
 use super::request::{change_unconfirmed, check_disk, needs_upgrade, shutting_down};
+use crate::api::batch::OWN_CLIENT;
 use crate::api::problem::Problem;
 use crate::api::{Rendering, Response};
 use crate::auth::tokens::{ScopedToken, ScopedTokenId};
@@ -85,6 +87,8 @@ enum Pending {
     Withdrawn(withdrawal::Withdrawal),
     LiftRevocation,
     Cluster(ClusterQuery),
+    /// The installation's first id, for the outbox's forwarder.
+    Identify,
     /// The node leaves the partition before it leaves the cluster.
     Remove(removal::Removal),
     CanStop(can_stop::StopQuery),
@@ -162,6 +166,10 @@ impl Management {
             (Pending::Replace(channel), Outcome::Deleted) => return self.create_replacement(io, stream, channel),
             (Pending::Revoke(revoking), _) => return self.on_revoked(io, stream, revoking, outcome),
             (Pending::LiftRevocation, _) => revocations::lifted(outcome),
+            (Pending::Identify, _) => match self.respond_with_installation(io, stream) {
+                Ok(()) => return,
+                Err(problem) => Err(problem),
+            },
             (Pending::Replace(_), _) => Err(Problem::no_channel()),
             (Pending::Reset, _) => return self.continue_reset(io, stream),
             (Pending::CreateToken { channel, token, secret }, _) => {
@@ -203,7 +211,12 @@ impl Adapter for Management {
             (Notification::Described(description), pending) => self.on_described(io, stream, pending, &description),
             (Notification::Operated(result), Pending::Cluster(query @ ClusterQuery::Readiness)) => {
                 let response = query.response(io.broker, result);
-                io.respond_unrecorded(stream, response.and_then(|ready| cluster::check_first_lease(io).map(|()| ready)))
+                let response = response.and_then(|ready| cluster::check_first_lease(io).map(|()| ready));
+                if response.is_err() || io.transport.peer_address(stream.conn()) != Some(OWN_CLIENT) {
+                    io.respond_unrecorded(stream, response)
+                } else if let Err(problem) = self.respond_with_installation(io, stream) {
+                    io.respond_unrecorded(stream, Err(problem))
+                }
             }
             (Notification::Operated(result), Pending::Cluster(query)) => {
                 io.respond(stream, query.response(io.broker, result))
@@ -288,6 +301,7 @@ impl Adapter for Management {
                 | Pending::RevokeToken(_)
                 | Pending::Revoke(_)
                 | Pending::LiftRevocation
+                | Pending::Identify
                 | Pending::Remove(_)
                 | Pending::RecoverStorage
                 | Pending::Cluster(ClusterQuery::Operation | ClusterQuery::Removal) => Problem::new(

@@ -259,6 +259,8 @@ events! {
     Info "outbox-connected" OutboxConnected
     /// The node cannot use the outbox, for another reason than the last time.
     Warn "outbox-unavailable" OutboxUnavailable { reason: String }
+    /// The node leaves the outbox alone, because its installation does not own the table.
+    Warn "outbox-foreign" OutboxForeign { reason: String }
     /// This node now forwards the outbox.
     Info "outbox-lease-acquired" OutboxLeaseAcquired
     /// This node no longer forwards the outbox.

@@ -11,6 +11,10 @@ pub struct OutboxMetrics {
     pub is_connected: bool,
     /// Whether this node is the one that forwards it.
     pub is_forwarding: bool,
+    /// Whether this node leaves the table alone, because its installation does not own it.
+    pub is_foreign: bool,
+    /// Whether rows wait, and no server has the lease.
+    pub is_stranded: bool,
     /// The rows that have yet to be published.
     pub backlog: u64,
     /// Those of them whose channel or group accepts nothing for now.
@@ -27,9 +31,11 @@ pub struct OutboxMetrics {
 type Family = (&'static str, &'static str, &'static str, fn(OutboxMetrics) -> u64);
 
 #[rustfmt::skip]
-const FAMILIES: [Family; 7] = [
+const FAMILIES: [Family; 9] = [
     ("wrs_outbox_connected", "gauge", "1 while the node can use the outbox (WRS_OUTBOX).", |outbox| outbox.is_connected.into()),
     ("wrs_outbox_forwarding", "gauge", "1 on the node that forwards the outbox.", |outbox| outbox.is_forwarding.into()),
+    ("wrs_outbox_foreign", "gauge", "1 while the node leaves the outbox alone, because it is not the owner.", |outbox| outbox.is_foreign.into()),
+    ("wrs_outbox_stranded", "gauge", "1 while rows wait in the outbox and no server forwards them.", |outbox| outbox.is_stranded.into()),
     ("wrs_outbox_backlog_rows", "gauge", "Rows of the outbox that have yet to be published.", |outbox| outbox.backlog),
     ("wrs_outbox_waiting_rows", "gauge", "Rows of the backlog that wait for their channel or group.", |outbox| outbox.waiting),
     ("wrs_outbox_oldest_seconds", "gauge", "The age of the oldest row of the backlog.", |outbox| outbox.oldest.as_secs()),

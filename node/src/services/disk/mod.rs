@@ -30,7 +30,7 @@ use wrs_core::input::Input;
 use directory::Cause;
 pub use directory::Directory;
 pub(super) use handle::DirectoryHandle;
-pub(crate) use offline::{NewDirectory, StoppedDirectory};
+pub(crate) use offline::{NewDirectory, StoppedDirectory, read_files};
 pub(crate) use opening::PARTITION_DIRECTORY;
 pub use opening::{Opened, STORED_BYTES_MAX};
 use plan::{Step, plan};

@@ -24,18 +24,23 @@ impl StoppedDirectory {
         if let Some(Err(TryLockError::WouldBlock)) = lock.as_ref().map(File::try_lock_shared) {
             return Err("a node is using this data directory; stop it, or use `wrs backup`".to_owned());
         }
-        let read = || {
-            let (mut files, mut left) = (Vec::new(), STORED_BYTES_MAX);
-            for entry in fs::read_dir(path)? {
-                let entry = entry?;
-                if let Some(name) = entry.file_name().to_str().and_then(FileName::parse) {
-                    files.push((name, read_at_most(&entry.path(), &mut left)?));
-                }
-            }
-            Ok(files)
-        };
-        Ok((StoppedDirectory { _lock: lock }, read().map_err(|error: io::Error| error.to_string())?))
+        Ok((StoppedDirectory { _lock: lock }, read_files(path)?))
     }
+}
+
+/// Reads the control plane's files. They may not fit together if a node is using the directory.
+pub(crate) fn read_files(path: &Path) -> Result<Vec<(FileName, Bytes)>, String> {
+    let read = || {
+        let (mut files, mut left) = (Vec::new(), STORED_BYTES_MAX);
+        for entry in fs::read_dir(path)? {
+            let entry = entry?;
+            if let Some(name) = entry.file_name().to_str().and_then(FileName::parse) {
+                files.push((name, read_at_most(&entry.path(), &mut left)?));
+            }
+        }
+        Ok(files)
+    };
+    read().map_err(|error: io::Error| error.to_string())
 }
 
 /// A data directory that is being created. Dropping it before [`NewDirectory::finish`] removes what was written.

@@ -1,46 +1,43 @@
-//! The forwarder of `WRS_OUTBOX`, which publishes the rows of a PostgreSQL table and deletes them. `docs/design/outbox.md` explains it.
+//! The I/O for the forwarder of `WRS_OUTBOX`, whose decisions and SQL are in the crate `wrs-outbox`. `docs/design/outbox.md` explains it.
 //!
 //! It runs on a thread of its own, and is a client of its node's `POST /messages`.
-//!
-//! | Module | Job | I/O |
-//! |---|---|---|
-//! | `forwarder` | Connects, takes the lease, and runs rounds | yes |
-//! | `database`, `publisher` | The statements, and the requests to the node | yes |
-//! | `url` | Reads the URL and its certificates | files |
-//! | `round` | What is sent next, and what becomes of each row | no |
-//! | `scan` | Which rows are read next | no |
-//! | `row` | A row, and its message | no |
 
+pub(crate) mod commands;
 mod database;
-mod forwarder;
+mod driver;
 mod publisher;
-mod round;
-mod row;
-mod scan;
 #[cfg(test)]
 mod tests;
 mod url;
 
 use std::io;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use socket2::Socket;
 use tokio::runtime::Runtime;
+use tokio::sync::mpsc::unbounded_channel;
+use tokio::task::LocalSet;
 use wrs_core::config::{Config, Options, Secret};
 use wrs_core::host::OutboxMetrics;
+use wrs_core::unstable::batch::PAIRS_MAX;
+use wrs_core::unstable::codec::message::document_bytes_max;
+use wrs_core::unstable::{duration, text};
+use wrs_outbox::sql::Tables;
+use wrs_outbox::{Input, Settings};
 
 use crate::process::log::Log;
-use database::{Database, Tables};
-use forwarder::Forwarder;
 use url::Server;
 
+/// The most waiting lanes in memory.
+const LANES_MAX: usize = 50_000;
 /// How long a stop waits for the published rows to be deleted and the lease to be released.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 // A process runs one node.
-static IS_STOPPING: AtomicBool = AtomicBool::new(false);
+static INPUTS: OnceLock<driver::Inputs> = OnceLock::new();
 static HOLDS_LEASE: AtomicBool = AtomicBool::new(false);
 
 /// The forwarder's access to its node. No function may block.
@@ -62,18 +59,6 @@ pub(crate) fn check_settings(options: &Options) -> Result<(), String> {
     read_settings(options).map(drop)
 }
 
-/// Returns the SQL of `wrs outbox schema`.
-pub(crate) fn schema(table: &str) -> Result<String, String> {
-    Ok(Tables::parse(table)?.schema())
-}
-
-/// Tries the connection, the tables and the grants for `wrs check`, and changes nothing. Returns the table's quoted name.
-pub(crate) fn check(options: &Options) -> io::Result<Option<String>> {
-    let Some((server, tables)) = read_settings(options).map_err(io::Error::other)? else { return Ok(None) };
-    runtime()?.block_on(Database::connect(&server, &tables, "")).map_err(io::Error::other)?;
-    Ok(Some(tables.rows))
-}
-
 /// Gives a node without an API token one that only its forwarder knows. It protects nothing, because `Config::auth` stays unset.
 pub(crate) fn provide_token(config: &mut Config, options: &Options) -> io::Result<()> {
     if options.outbox().is_some() && config.api_token.is_none() {
@@ -84,16 +69,29 @@ pub(crate) fn provide_token(config: &mut Config, options: &Options) -> io::Resul
 
 /// Starts the thread, if `WRS_OUTBOX` is set.
 pub(crate) fn start(config: &Config, options: &Options, node: Node) -> io::Result<()> {
-    let Some((server, tables)) = read_settings(options).map_err(io::Error::other)? else { return Ok(()) };
+    let Some(table) = read_settings(options).map_err(io::Error::other)? else { return Ok(()) };
     (node.report)(OutboxMetrics::default());
-    let (runtime, holder, forwarder) = (runtime()?, random_name()?, Forwarder::new(config, node));
-    let run = move || runtime.block_on(forwarder.run(&server, &tables, &holder));
+    let token = config.auth.as_ref().map(|auth| &auth.token).or(config.api_token.as_ref());
+    let token = token.cloned().unwrap_or_else(|| Secret::new(""));
+    // The node delays a batch that exceeds its rate limit, so a round has at most a second's worth.
+    let rate = usize::try_from(config.message_rate_max).ok().filter(|rate| *rate > 0);
+    let settings = Settings {
+        process: random_name()?,
+        rows_max: rate.map_or(PAIRS_MAX, |rate| rate.min(PAIRS_MAX)),
+        lanes_max: LANES_MAX,
+        body_bytes_max: document_bytes_max(config.message_bytes_max),
+        is_same_name: text::is_same_name,
+        millis: |text| duration::millis(text).ok(),
+    };
+    let (runtime, (inputs, queue)) = (runtime()?, unbounded_channel());
+    INPUTS.get_or_init(|| inputs.clone());
+    let run = move || LocalSet::new().block_on(&runtime, driver::run(table, settings, (node, token), (inputs, queue)));
     thread::Builder::new().name("outbox".to_owned()).spawn(run).map(drop)
 }
 
 /// Lets the forwarder release its lease, so that another node need not wait for it to expire. Call it after the shards have stopped.
 pub(crate) fn stop() {
-    IS_STOPPING.store(true, Ordering::SeqCst);
+    _ = INPUTS.get().map(|inputs| inputs.send(Input::Stop));
     let start = Instant::now();
     while HOLDS_LEASE.load(Ordering::SeqCst) && start.elapsed() < STOP_TIMEOUT {
         thread::sleep(Duration::from_millis(2));

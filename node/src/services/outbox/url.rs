@@ -4,7 +4,7 @@ use std::error::Error;
 
 use percent_encoding::percent_decode_str;
 use rustls::RootCertStore;
-use tokio_postgres::config::SslMode;
+use tokio_postgres::config::{Host, LoadBalanceHosts, SslMode};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use wrs_client::{NameCheck, client_config, trusted_roots};
 use wrs_core::unstable::codec::pem;
@@ -93,4 +93,44 @@ pub(super) fn parse(url: &str) -> Result<(tokio_postgres::Config, Checks, Option
         config.application_name("wrs");
     }
     Ok((config, checks, roots))
+}
+
+/// Returns the settings for each host, in the order in which they are tried. The driver cannot remove a host, so this copies the rest.
+pub(super) fn one_per_host(all: &tokio_postgres::Config) -> Vec<tokio_postgres::Config> {
+    let count = all.get_hosts().len().max(all.get_hostaddrs().len());
+    // The driver explains lists that do not fit together.
+    let fits = |length: usize| length == 0 || length == count;
+    if count == 1 || !fits(all.get_hosts().len()) || !fits(all.get_hostaddrs().len()) || !fits(all.get_ports().len()) && all.get_ports().len() > 1 {
+        return vec![all.clone()];
+    }
+    let of_host = |index: usize| {
+        let mut one = tokio_postgres::Config::new();
+        match all.get_hosts().get(index) {
+            Some(Host::Tcp(name)) => _ = one.host(name),
+            #[cfg(unix)]
+            Some(Host::Unix(path)) => _ = one.host_path(path),
+            None => {}
+        }
+        _ = all.get_hostaddrs().get(index).map(|address| one.hostaddr(*address));
+        _ = all.get_ports().get(index).or(all.get_ports().first()).map(|port| one.port(*port));
+        _ = all.get_user().map(|user| one.user(user));
+        _ = all.get_password().map(|password| one.password(password));
+        _ = all.get_dbname().map(|name| one.dbname(name));
+        _ = all.get_options().map(|options| one.options(options));
+        _ = all.get_application_name().map(|name| one.application_name(name));
+        _ = all.get_connect_timeout().map(|limit| one.connect_timeout(*limit));
+        _ = all.get_tcp_user_timeout().map(|limit| one.tcp_user_timeout(*limit));
+        _ = all.get_keepalives_interval().map(|interval| one.keepalives_interval(interval));
+        _ = all.get_keepalives_retries().map(|retries| one.keepalives_retries(retries));
+        one.keepalives(all.get_keepalives()).keepalives_idle(all.get_keepalives_idle());
+        one.ssl_mode(all.get_ssl_mode()).ssl_negotiation(all.get_ssl_negotiation());
+        one.channel_binding(all.get_channel_binding()).target_session_attrs(all.get_target_session_attrs());
+        one.load_balance_hosts(all.get_load_balance_hosts());
+        one
+    };
+    let mut configs: Vec<_> = (0..count).map(of_host).collect();
+    if all.get_load_balance_hosts() == LoadBalanceHosts::Random {
+        configs.sort_by_cached_key(|_| getrandom::u32().unwrap_or(0));
+    }
+    configs
 }

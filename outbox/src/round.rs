@@ -1,68 +1,34 @@
-//! One *round*: the requests for some rows that were read together, and what becomes of each row. This module does no I/O.
+//! One *round*: the requests for some rows that were read together, and what becomes of each row.
 //!
 //! The node publishes nothing of a channel after the channel's first failure in a request, and gives those messages 424. The next request
 //! repeats them, unless they have to wait behind the failure.
 //!
 //! Invariant: the rows in the lanes of a channel's groups precede those in the channel's own lane, and these precede its new rows.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::row::{Guard, Message, NEW, REFUSED, Row, WAIT, too_large};
+use crate::interface::{Note, Settings};
+use crate::notes::Notes;
+use crate::row::{Guard, Message, NEW, REFUSED, Row, WAIT, too_large};
+use crate::statement::Move;
 
 const BODY_START: &[u8] = b"{\"messages\":[";
 const BODY_END: &[u8] = b"]}";
-/// Each full group costs a request. After this many, a channel's new rows are left to the sweep, so that other channels need not wait.
-const FULL_GROUPS_MAX: usize = 16;
 
-/// A change of a row that stays in the table.
-#[derive(Debug)]
-pub(super) struct Move {
-    pub(super) row: Row,
-    pub(super) lane: String,
-    pub(super) error: Option<String>,
-    /// Whether the row may have been stored.
-    pub(super) is_uncertain: bool,
-}
-
-/// Rows that an operator should hear of: their number, and the channel and the reason of the last.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub(super) struct Note {
-    pub(super) count: u64,
-    pub(super) channel: String,
-    pub(super) reason: String,
-}
-
-impl Note {
-    pub(super) fn add(&mut self, row: &Row, reason: &str) {
-        *self = Note { count: self.count + 1, channel: row.channel.clone(), reason: reason.to_owned() };
-    }
-}
-
-/// What the log has yet to report.
-#[derive(Default, Debug)]
-pub(super) struct Notes {
-    pub(super) refused: Note,
-    pub(super) waiting: Note,
-    pub(super) unknown: Note,
-    pub(super) warning: Note,
-}
-
-/// The result of a round.
-#[derive(Default, Debug)]
-pub(super) struct Outcome {
-    pub(super) published: Vec<Row>,
-    pub(super) moves: Vec<Move>,
-    /// The number of rows that remain in the last lane that was read.
-    pub(super) stuck: usize,
-    /// The waiting lanes that rows have left.
-    pub(super) advanced: BTreeSet<String>,
-    /// Whether it has found so many full groups that the next round should be short.
-    pub(super) is_slow: bool,
-    /// Whether the node could not reach its storage or its engine, which another node may be able to.
-    pub(super) lacks_storage: bool,
+/// What a round has done for a waiting lane. If nothing is set, it had no time for it.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Progress {
+    /// The number of rows that have left it.
+    pub(crate) left: usize,
+    /// Whether the others have to wait.
+    pub(crate) is_stuck: bool,
+    /// Whether the channel has not responded in time.
+    pub(crate) is_late: bool,
+    /// Whether the channel has shown that it does not have the lane's rows.
+    pub(crate) is_refused: bool,
 }
 
 /// What a row waits for.
@@ -79,7 +45,12 @@ struct Entry {
     guard: Guard,
     /// Whether its channel has disappeared under an attempt.
     was_missing: bool,
+    /// Whether an attempt of this round may have stored it.
     is_uncertain: bool,
+    /// The error by which the channel has said that it cannot tell whether it has the row.
+    unknown: Option<String>,
+    /// Whether it is held only because the round has run out of time.
+    is_deferred: bool,
 }
 
 impl Entry {
@@ -117,7 +88,7 @@ impl Reply {
 }
 
 #[derive(Default, Debug)]
-pub(super) struct Round {
+pub(crate) struct Round {
     /// The rows without a result, in the order in which they were read.
     queue: VecDeque<Entry>,
     in_flight: Vec<Entry>,
@@ -128,34 +99,64 @@ pub(super) struct Round {
     failed: BTreeSet<String>,
     /// The most rows of the next request. It shrinks when rows have to be repeated, so that many failures cause only linear work.
     request_rows: usize,
-    full_groups: usize,
-    last_lane: String,
-    outcome: Outcome,
+    /// The current and the next lane of each row that was refused for lack of room. Its channel has neither it nor the rows behind it.
+    refused: BTreeSet<(String, String)>,
+    /// The channels with any failure. Each costs a request, so their rows are left to a later round once this one has run out of time.
+    troubled: BTreeSet<String>,
+    published: Vec<Row>,
+    moves: Vec<Move>,
+    progress: BTreeMap<String, Progress>,
+    /// Whether the node could not reach its storage or its engine, which another node may be able to.
+    lacks_storage: bool,
 }
 
 impl Round {
-    pub(super) fn new(rows: Vec<Row>, notes: &mut Notes) -> Self {
-        let last_lane = rows.last().map(|row| row.lane.clone()).unwrap_or_default();
+    pub(crate) fn new(rows: Vec<Row>, settings: &Settings, notes: &mut Notes) -> Self {
         let (queue, in_flight) = (VecDeque::with_capacity(rows.len()), Vec::with_capacity(rows.len()));
-        let mut round = Round { queue, in_flight, request_rows: rows.len(), last_lane, ..Round::default() };
+        let mut round = Round { queue, in_flight, request_rows: rows.len(), ..Round::default() };
         for mut row in rows {
             let guard = row.sent.map_or(Guard::Key, Guard::Resent);
-            match Message::take(&mut row) {
-                Ok(message) => {
-                    round.queue.push_back(Entry { row, message, guard, was_missing: false, is_uncertain: false })
-                }
+            match Message::take(&mut row, settings) {
+                Ok(message) => round.queue.push_back(Entry {
+                    row,
+                    message,
+                    guard,
+                    was_missing: false,
+                    is_uncertain: false,
+                    unknown: None,
+                    is_deferred: false,
+                }),
                 Err(error) => round.refuse(row, error, notes),
             }
         }
         round
     }
 
+    pub(crate) fn has_uncertain_rows(&self) -> bool {
+        self.held.iter().any(|(_, entry)| entry.is_uncertain)
+    }
+
+    /// A store that confirms nothing for the whole of a slow request counts as unreachable too.
+    pub(crate) fn lacks_storage(&self, is_slow: bool) -> bool {
+        self.lacks_storage || is_slow && self.has_uncertain_rows()
+    }
+
+    pub(crate) fn take_published(&mut self) -> Vec<Row> {
+        std::mem::take(&mut self.published)
+    }
+
+    fn note_progress(&mut self, row: &Row, change: impl FnOnce(&mut Progress)) {
+        if row.lane != NEW {
+            change(self.progress.entry(row.lane.clone()).or_default());
+        }
+    }
+
     /// The lanes that rows of this round must not overtake. Pass those that have rows to [`Round::set_occupied`].
-    pub(super) fn lanes_ahead(&self) -> BTreeSet<String> {
+    pub(crate) fn lanes_ahead(&self) -> BTreeSet<String> {
         self.queue.iter().flat_map(Entry::lanes_ahead).map(|(_, lane)| lane).collect()
     }
 
-    pub(super) fn set_occupied(&mut self, lanes: BTreeSet<String>) {
+    pub(crate) fn set_occupied(&mut self, lanes: BTreeSet<String>) {
         self.occupied = lanes;
     }
 
@@ -172,17 +173,24 @@ impl Round {
         notes.refused.add(&row, &error);
         // PostgreSQL's texts cannot have this character.
         let error = error.replace('\0', "");
-        self.outcome.moves.push(Move { row, lane: REFUSED.to_owned(), error: Some(error), is_uncertain: false });
+        self.note_progress(&row, |progress| progress.left += 1);
+        self.troubled.insert(row.channel.clone());
+        self.moves.push(Move { row, lane: REFUSED.to_owned(), error: Some(error), is_uncertain: Some(false) });
     }
 
-    /// Returns the body of the next request, or `None` if the round is complete. `elapsed` is the time since the rows were read.
-    pub(super) fn next_request(&mut self, bytes_max: usize, elapsed: Duration, notes: &mut Notes) -> Option<Vec<u8>> {
+    /// Returns the body of the next request, or `None` if the round is complete. `elapsed` is the time since the rows were read,
+    /// and the round has run out of time once that exceeds `patience`.
+    pub(crate) fn next_request(&mut self, bytes_max: usize, elapsed: Duration, patience: Duration, notes: &mut Notes) -> Option<Vec<u8>> {
         let mut body = BODY_START.to_owned();
         while self.in_flight.len() < self.request_rows
             && let Some(entry) = self.queue.pop_front()
         {
             if let Some(hold) = self.hold_of(&entry) {
                 self.held.push((hold, entry));
+                continue;
+            }
+            if elapsed >= patience && entry.unknown.is_none() && self.troubled.contains(&entry.row.channel) {
+                self.held.push((Hold::Channel, Entry { is_deferred: true, ..entry }));
                 continue;
             }
             let length = body.len();
@@ -203,8 +211,9 @@ impl Round {
         (!self.in_flight.is_empty()).then_some(body)
     }
 
-    /// Handles the response to the last request. An error means that the node accepts no batch now.
-    pub(super) fn on_response(&mut self, status: u16, body: &[u8], notes: &mut Notes) -> Result<(), String> {
+    /// Handles the response to the last request. `is_late` says that the node has run out of patience. An error means
+    /// that the node accepts no batch now.
+    pub(crate) fn on_response(&mut self, status: u16, body: &[u8], is_late: bool, notes: &mut Notes) -> Result<(), String> {
         let mut reply = Reply { status, ..serde_json::from_slice(body).unwrap_or_default() };
         let sent = self.in_flight.len();
         let results = match status {
@@ -221,7 +230,7 @@ impl Round {
         let mut again: Vec<Entry> = results
             .iter()
             .zip(&mut entries)
-            .filter_map(|(result, entry)| self.on_result(entry, result, notes))
+            .filter_map(|(result, entry)| self.on_result(entry, result, is_late, notes))
             .collect();
         again.extend(entries);
         self.request_rows = match sent - again.len() {
@@ -230,30 +239,23 @@ impl Round {
             done => 2 * done,
         };
         again.into_iter().rev().for_each(|entry| self.queue.push_front(entry));
-        // The later rows of such a channel would each get the same response. Their keys still apply.
-        let unknown = results.iter().any(|result| result.code.as_deref() == Some("outcome-unknown"));
-        let mut channels = BTreeSet::new();
-        for entry in self.queue.iter_mut().take_while(|_| unknown) {
-            match entry.guard {
-                Guard::Resent(_) if channels.contains(&entry.row.channel) => entry.guard = Guard::Key,
-                Guard::Key if entry.row.sent.is_some() => _ = channels.insert(entry.row.channel.clone()),
-                _ => {}
-            }
-        }
         Ok(())
     }
 
     /// Returns the entry if it is sent again in this round.
-    fn on_result(&mut self, mut entry: Entry, result: &Reply, notes: &mut Notes) -> Option<Entry> {
+    fn on_result(&mut self, mut entry: Entry, result: &Reply, is_late: bool, notes: &mut Notes) -> Option<Entry> {
         match (result.status, result.code.as_deref()) {
             (200, _) => {
-                self.outcome.advanced.extend((entry.row.lane != NEW).then(|| entry.row.lane.clone()));
-                self.outcome.published.push(entry.row);
+                // Only now can the row have been repeated.
+                entry.unknown.iter().for_each(|error| notes.unknown.add(&entry.row, error));
+                self.note_progress(&entry.row, |progress| progress.left += 1);
+                self.published.push(entry.row);
             }
             (424, _) => return Some(entry),
             // A committed row must not be lost, so the risk of a duplicate is taken.
             (409, Some("outcome-unknown")) if entry.guard != Guard::Nothing => {
-                notes.unknown.add(&entry.row, &result.error());
+                entry.unknown = Some(result.error());
+                self.troubled.insert(entry.row.channel.clone());
                 entry.guard = if entry.guard == Guard::Key { Guard::Nothing } else { Guard::Key };
                 return Some(entry);
             }
@@ -265,14 +267,17 @@ impl Round {
                 if entry.row.lane == NEW {
                     notes.waiting.add(&entry.row, &result.error());
                 }
-                self.outcome.lacks_storage |= result.code.as_deref() == Some("storage-unavailable");
+                self.lacks_storage |= result.code.as_deref() == Some("storage-unavailable");
                 entry.is_uncertain = result.status >= 500 && result.status != 503;
+                let lacks_room = matches!(result.code.as_deref(), Some("group-full" | "queue-full" | "no-channel"));
+                let is_refused = lacks_room && entry.unknown.is_none();
+                self.note_progress(&entry.row, |progress| {
+                    progress.is_late |= is_late && !lacks_room;
+                    progress.is_refused |= is_refused;
+                });
+                self.refused.extend(is_refused.then(|| (entry.row.lane.clone(), entry.lane(hold))));
                 self.failed.insert(entry.lane(hold));
-                self.full_groups += usize::from(is_for_group);
-                self.outcome.is_slow = self.full_groups >= FULL_GROUPS_MAX;
-                if self.outcome.is_slow && entry.row.lane == NEW {
-                    self.failed.insert(entry.lane(Hold::Channel));
-                }
+                self.troubled.insert(entry.row.channel.clone());
                 self.held.push((hold, entry));
             }
             _ => self.refuse(entry.row, result.error(), notes),
@@ -280,15 +285,19 @@ impl Round {
         None
     }
 
-    /// Ends the round. If it is incomplete, no row changes to a waiting lane, from which it could overtake one without a result.
-    pub(super) fn finish(mut self) -> Outcome {
-        if !self.queue.is_empty() || !self.in_flight.is_empty() {
-            return self.outcome;
-        }
-        self.held.sort_by(|(_, a), (_, b)| (&a.row.lane, a.row.id).cmp(&(&b.row.lane, b.row.id)));
+    /// Ends a complete round. Returns the changes of the rows that stay in the table, and what has become of each lane that was read.
+    pub(crate) fn finish(mut self) -> (Vec<Move>, BTreeMap<String, Progress>) {
+        let mut held = std::mem::take(&mut self.held);
+        held.sort_by(|(_, a), (_, b)| (&a.row.lane, a.row.id).cmp(&(&b.row.lane, b.row.id)));
         let mut closed = BTreeSet::new();
-        for (hold, entry) in self.held {
+        for (hold, entry) in held {
             let (of_channel, of_group) = (entry.lane(Hold::Channel), entry.lane(Hold::Group));
+            let is_absent = |lane: &str| self.refused.contains(&(entry.row.lane.clone(), lane.to_owned()));
+            let is_uncertain = match entry.row.sent {
+                None => entry.is_uncertain.then_some(true),
+                Some(_) if !entry.is_uncertain && is_absent(&entry.lane(hold)) => Some(false),
+                Some(_) => None,
+            };
             let lane = if entry.row.lane == of_group && of_group != of_channel {
                 of_group
             } else if hold == Hold::Channel || closed.contains(&of_channel) {
@@ -297,15 +306,15 @@ impl Round {
             } else {
                 of_group
             };
-            let Entry { row, is_uncertain, .. } = entry;
-            self.outcome.stuck += usize::from(lane == row.lane && lane == self.last_lane);
-            if lane != row.lane && row.lane != NEW {
-                self.outcome.advanced.insert(row.lane.clone());
-            }
-            if lane != row.lane || is_uncertain && row.sent.is_none() {
-                self.outcome.moves.push(Move { row, lane, error: None, is_uncertain });
+            let Entry { row, is_deferred, .. } = entry;
+            self.note_progress(&row, |progress| {
+                progress.left += usize::from(lane != row.lane);
+                progress.is_stuck |= lane == row.lane && !is_deferred;
+            });
+            if lane != row.lane || is_uncertain.is_some() {
+                self.moves.push(Move { row, lane, error: None, is_uncertain });
             }
         }
-        self.outcome
+        (self.moves, self.progress)
     }
 }

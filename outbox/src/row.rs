@@ -1,56 +1,60 @@
-//! A row of the outbox, and the message of `POST /messages` that it stands for. This module does no I/O.
+//! A row of the outbox, and the message of `POST /messages` that it stands for.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::json;
 use serde_json::value::RawValue;
-use wrs_core::unstable::duration;
-use wrs_core::unstable::text::is_same_name;
+
+use crate::interface::Settings;
 
 /// The lane of the rows that have not been tried yet.
-pub(super) const NEW: &str = "";
-/// The lane of the rows that were refused for good.
-pub(super) const REFUSED: &str = "error";
+pub const NEW: &str = "";
+/// The lane of the rows that were refused for good. If it has the id of such a row already, the row's key is appended.
+pub const REFUSED: &str = "error";
 /// What the names of all other lanes start with. They sort after the two above.
-pub(super) const WAIT: &str = "wait";
+pub const WAIT: &str = "wait";
 
 /// The longest channel that a batch accepts. A lane's name must also fit into an index.
-pub(super) const CHANNEL_BYTES_MAX: usize = 1 << 10;
-pub(super) const OPTIONS_BYTES_MAX: usize = 4 << 10;
+pub(crate) const CHANNEL_BYTES_MAX: usize = 1 << 10;
+pub(crate) const OPTIONS_BYTES_MAX: usize = 4 << 10;
 /// No valid group is longer.
 const GROUP_BYTES_MAX: usize = 256;
 
-/// A place in the table's index: a lane and an id.
-pub(super) type Position = (String, i64);
+/// Why a row waits, for the log.
+pub(crate) const LOCKED: &str = "Another transaction locks the row.";
 
-/// A row as it was read. Its ages are by the database's clock.
-#[derive(Clone, Default, Debug)]
-pub(super) struct Row {
-    /// It also keeps a statement from hitting another row that has got the same position since, as after a failover.
-    pub(super) key: String,
-    pub(super) lane: String,
-    pub(super) id: i64,
-    /// A text that exceeds its limit is cut off after it, like `options`.
-    pub(super) channel: String,
-    /// `None` if it is too large to be read.
-    pub(super) data: Option<String>,
-    pub(super) options: Option<String>,
-    /// The time since the insert. It is known only for a row with options.
-    pub(super) age: Duration,
-    /// The time since an attempt whose outcome is unknown.
-    pub(super) sent: Option<Duration>,
+/// The channel of a waiting lane, which is `wait CHANNEL` or `wait CHANNEL GROUP`.
+pub(crate) fn channel_of(lane: &str) -> &str {
+    lane.split(' ').nth(1).unwrap_or_default()
 }
 
-impl Row {
-    pub(super) fn position(&self) -> Position {
-        (self.lane.clone(), self.id)
-    }
+/// A row as it was read. Its ages are by the database's clock.
+#[derive(Clone, PartialEq, Default, Debug)]
+pub struct Row {
+    /// It also keeps a statement from hitting another row that has got the same lane and id since, as after a failover.
+    pub key: String,
+    /// The first column of the table's index.
+    pub lane: String,
+    /// The second.
+    pub id: i64,
+    /// A text that exceeds its limit is cut off after it, like `options`.
+    pub channel: String,
+    /// `None` if it is too large to be read.
+    pub data: Option<String>,
+    /// JSON.
+    pub options: Option<String>,
+    /// The time since the insert. It is known only for a row with options.
+    pub age: Duration,
+    /// The time since an attempt whose outcome is unknown.
+    pub sent: Option<Duration>,
+    /// Whether its texts are empty here, because one of them cannot be converted to UTF-8.
+    pub is_unreadable: bool,
 }
 
 /// How an attempt guards against a duplicate. Each `outcome-unknown` leads to the next variant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Guard {
+pub(crate) enum Guard {
     /// With its key, and the age of the earlier attempt when the row was read.
     Resent(Duration),
     Key,
@@ -59,7 +63,7 @@ pub(super) enum Guard {
 
 /// The message of a row. The node checks its options, so this reads only those that it must change or know.
 #[derive(Debug)]
-pub(super) struct Message {
+pub(crate) struct Message {
     data: String,
     /// The options that are the same in each attempt, each after a comma.
     fields: String,
@@ -67,10 +71,10 @@ pub(super) struct Message {
     key: Option<String>,
     /// What remained of the delay when the row was read.
     delay: Option<Duration>,
-    pub(super) group: Option<String>,
+    pub(crate) group: Option<String>,
 }
 
-pub(super) fn too_large() -> String {
+pub(crate) fn too_large() -> String {
     "413 too-large: The row exceeds the size limit of a message (WRS_MAX_MESSAGE_SIZE).".to_owned()
 }
 
@@ -81,8 +85,11 @@ fn put_string(body: &mut Vec<u8>, text: &str) {
 
 impl Message {
     /// Takes the row's data and options. An error is the text for the row's column `error`.
-    pub(super) fn take(row: &mut Row) -> Result<Self, String> {
+    pub(crate) fn take(row: &mut Row, settings: &Settings) -> Result<Self, String> {
         let malformed = |why: &str| format!("400 malformed: {why}");
+        if row.is_unreadable {
+            return Err(malformed("The row has bytes that are no text in the database's encoding, or in UTF-8."));
+        }
         let (data, options) = (row.data.take().ok_or_else(too_large)?, row.options.take());
         let options = options.as_deref().unwrap_or("null");
         if row.channel.len() > CHANNEL_BYTES_MAX {
@@ -95,7 +102,7 @@ impl Message {
             serde_json::from_str(options).map_err(|_| malformed("The options must be a JSON object."))?;
         let (mut fields, mut key, mut delay, mut group) = (String::new(), None, None, None);
         for (name, value) in options.iter().flatten().map(|(name, value)| (name, value.get())) {
-            let is = |field| is_same_name(name, field);
+            let is = |field| (settings.is_same_name)(name, field);
             if let Some(field) = ["channel", "channels", "data", "resent"].into_iter().find(|field| is(field)) {
                 return Err(malformed(&format!("The options must not have the field \"{field}\".")));
             } else if is("group") && value != "null" && value.len() <= GROUP_BYTES_MAX {
@@ -105,7 +112,7 @@ impl Message {
                 continue;
             } else if is("delay")
                 && delay.is_none()
-                && let Ok(millis @ 1..) = duration::millis(value)
+                && let Some(millis @ 1..) = (settings.millis)(value)
             {
                 delay = Some(Duration::from_millis(millis).saturating_sub(row.age));
                 continue;
@@ -116,7 +123,7 @@ impl Message {
     }
 
     /// Appends the JSON object. `elapsed` is the time since the row was read.
-    pub(super) fn write(&self, body: &mut Vec<u8>, row: &Row, guard: Guard, elapsed: Duration) {
+    pub(crate) fn write(&self, body: &mut Vec<u8>, row: &Row, guard: Guard, elapsed: Duration) {
         body.extend(b"{\"channels\":[");
         put_string(body, &row.channel);
         body.extend(b"],\"data\":");

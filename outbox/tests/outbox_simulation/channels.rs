@@ -1,0 +1,171 @@
+//! A model of a node's channels, and the checks of what reaches them. The checks are the guarantees of `docs/outbox.md`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use wrs_outbox::{LEASE, Time};
+
+/// How long a row may wait for others.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// A channel cannot tell whether it has had a key before this time.
+const KEY_MEMORY_MS: u64 = 2_000;
+
+/// Why a channel, or a group, accepts nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Obstacle {
+    Missing,
+    Full,
+    /// It responds after this long.
+    Slow(Duration),
+    /// Another transaction locks one of its rows, or a trigger rejects one. The node knows nothing of that.
+    Locked,
+}
+
+/// A channel, and one of its groups or `None`.
+pub(crate) type Place = (String, Option<String>);
+
+/// A row, which is known by its index.
+#[derive(Default, Debug)]
+pub(crate) struct Record {
+    pub(crate) place: Place,
+    /// Whether the node refuses it for good.
+    pub(crate) is_bad: bool,
+    pub(crate) transaction: u64,
+    pub(crate) began: Time,
+    pub(crate) committed: Option<Time>,
+    pub(crate) is_stored: bool,
+    /// When the node has last refused it for lack of room.
+    refused: Option<Time>,
+    /// Whether the node has said that it cannot tell whether it has the row.
+    was_unknown: bool,
+}
+
+#[derive(Default, Debug)]
+pub(crate) struct Channels {
+    pub(crate) records: Vec<Record>,
+    /// Each with the time at which it ends.
+    obstacles: Vec<(Place, Obstacle, Time)>,
+    /// From when each place must be prompt again.
+    free_since: BTreeMap<Place, Time>,
+    /// The groups that have refused a row.
+    were_full: BTreeSet<Place>,
+    /// The channels that have had a row which could not be marked as sent.
+    were_locked: BTreeSet<String>,
+    /// Until when a failure of a server or of the database excuses any wait.
+    pub(crate) excused_until: Time,
+    /// The rows that were stored after an unknown outcome.
+    pub(crate) unknown: u64,
+}
+
+impl Channels {
+    pub(crate) fn obstruct(&mut self, place: Place, obstacle: Obstacle, end: Time) {
+        // Permitted by docs/spec/transactions.md#the-outbox: the time after a lock, and after a channel has been slow.
+        let grace = match obstacle {
+            Obstacle::Missing | Obstacle::Full => Duration::ZERO,
+            Obstacle::Slow(_) => 2 * LEASE,
+            Obstacle::Locked => 2 * WAIT_MAX,
+        };
+        let free_since = self.free_since.entry(place.clone()).or_default();
+        *free_since = (end + grace).max(*free_since);
+        self.were_locked.extend((obstacle == Obstacle::Locked).then(|| place.0.clone()));
+        self.obstacles.push((place, obstacle, end));
+    }
+
+    fn obstacle(&self, now: Time, place: &Place) -> Option<Obstacle> {
+        let applies = |(other, obstacle, end): &&(Place, Obstacle, Time)| other == place && now < *end && *obstacle != Obstacle::Locked;
+        self.obstacles.iter().find(applies).map(|(_, obstacle, _)| *obstacle)
+    }
+
+    /// Handles a batch that may take `limit`. Returns how long it takes, and the response. `coin` decides about a message that times out.
+    pub(crate) fn publish(&mut self, now: Time, body: &[u8], limit: Duration, coin: bool) -> (Duration, u16, Value) {
+        let body: Value = serde_json::from_slice(body).unwrap();
+        let messages = body["messages"].as_array().unwrap();
+        if messages.iter().any(|message| message["data"].as_str().unwrap().contains("invalid")) {
+            return (Duration::ZERO, 400, json!({"code": "malformed"}));
+        }
+        let (mut ended, mut duration, mut results) = (BTreeMap::new(), Duration::ZERO, Vec::new());
+        for message in messages {
+            let index: usize = message["data"].as_str().unwrap().split(' ').next().unwrap().parse().unwrap();
+            let channel = self.records[index].place.0.clone();
+            let (status, code) = match (ended.get(&channel), self.obstacle(now, &(channel.clone(), None))) {
+                (Some(status), _) => (*status, ""),
+                (_, Some(Obstacle::Slow(latency))) if latency >= limit => {
+                    duration = limit;
+                    ended.insert(channel.clone(), 503);
+                    (if coin && self.attempt(now, index, message).0 == 200 { 504 } else { 503 }, "")
+                }
+                (_, obstacle) => {
+                    if let Some(Obstacle::Slow(latency)) = obstacle {
+                        duration = duration.max(latency);
+                    }
+                    self.attempt(now, index, message)
+                }
+            };
+            if status != 200 {
+                ended.entry(channel).or_insert(424);
+            }
+            results.push(json!({"status": status, "code": Some(code).filter(|code| !code.is_empty())}));
+        }
+        (duration, 200, json!({"data": results}))
+    }
+
+    fn attempt(&mut self, now: Time, index: usize, message: &Value) -> (u16, &'static str) {
+        let place = self.records[index].place.clone();
+        let obstacles = (self.obstacle(now, &(place.0.clone(), None)), self.obstacle(now, &place));
+        let (record, resent) = (&mut self.records[index], message["resent"].as_u64());
+        assert!(record.committed.is_some(), "row {index} is published, but not committed");
+        if record.is_stored {
+            // Permitted by docs/spec/transactions.md#the-outbox: a locked row is repeated with only its key.
+            assert!(resent.is_some() || self.were_locked.contains(&place.0), "row {index} is repeated as if it were new");
+            return (200, "");
+        }
+        if resent.is_some_and(|age| age > KEY_MEMORY_MS) {
+            let was_clear = record.refused.is_some_and(|refused| refused > self.excused_until) && !self.were_locked.contains(&place.0);
+            let is_full = matches!(obstacles, (Some(Obstacle::Full | Obstacle::Missing), _) | (_, Some(Obstacle::Full)));
+            assert!(is_full || !was_clear, "row {index} was clearly refused, and is in doubt");
+            if !is_full {
+                record.was_unknown = true;
+                return (409, "outcome-unknown");
+            }
+        }
+        let refusal = match obstacles {
+            _ if record.is_bad => return (409, "closed"),
+            (Some(Obstacle::Missing), _) => (404, "no-channel"),
+            (Some(Obstacle::Full), _) => (503, "queue-full"),
+            (_, Some(Obstacle::Full)) => (429, "group-full"),
+            _ => {
+                self.store(index);
+                return (200, "");
+            }
+        };
+        record.refused = Some(now).filter(|_| !record.was_unknown);
+        self.were_full.extend((refusal.0 == 429).then_some(place));
+        refusal
+    }
+
+    fn store(&mut self, index: usize) {
+        let record = &self.records[index];
+        for (other, earlier) in self.records[..index].iter().enumerate().filter(|(_, earlier)| !earlier.is_stored && !earlier.is_bad) {
+            let precedes = earlier.transaction == record.transaction || earlier.committed.is_some_and(|time| time < record.began);
+            // Permitted by docs/outbox.md#rows-that-stay-in-the-table: a row that waits for its group holds up only that group.
+            let is_passed = earlier.place != record.place && self.were_full.contains(&earlier.place);
+            assert!(!precedes || earlier.place.0 != record.place.0 || is_passed, "row {index} overtakes row {other}");
+        }
+        self.unknown += u64::from(record.was_unknown);
+        self.records[index].is_stored = true;
+    }
+
+    /// Fails if a row waits although its own channel and group would take it.
+    pub(crate) fn check_waits(&self, now: Time, has_too_many_lanes: bool) {
+        for (index, record) in self.records.iter().enumerate().filter(|(_, record)| !record.is_stored && !record.is_bad) {
+            let Some(committed) = record.committed else { continue };
+            let places = [record.place.clone(), (record.place.0.clone(), None)];
+            let free = places.iter().filter_map(|place| self.free_since.get(place)).copied();
+            let since = free.fold(committed.max(self.excused_until), Time::max);
+            // Permitted by docs/spec/transactions.md#the-outbox: beyond a limit, the lanes take turns.
+            let limit = if has_too_many_lanes { 10 * WAIT_MAX } else { WAIT_MAX };
+            assert!(now <= since + limit, "row {index} has waited since {since:?}: {record:?}");
+        }
+    }
+}
