@@ -38,7 +38,8 @@ impl Deletions {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.kept.len() >= KEPT_MAX || self.queue.iter().any(|(source, rows)| source.is_none() && rows.len() >= KEPT_MAX)
+        self.kept.len() >= KEPT_MAX
+            || self.queue.iter().any(|(source, rows)| source.is_none() && rows.len() >= KEPT_MAX)
     }
 
     pub(crate) fn is_empty(&self) -> bool {

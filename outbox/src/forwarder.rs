@@ -60,7 +60,12 @@ impl Forwarder {
     /// The first input should be [`Input::Wake`].
     pub fn new(settings: Settings) -> Self {
         Forwarder {
-            cx: Context { settings, deletions: Deletions::default(), notes: Notes::default(), metrics: Metrics::default() },
+            cx: Context {
+                settings,
+                deletions: Deletions::default(),
+                notes: Notes::default(),
+                metrics: Metrics::default(),
+            },
             role: Role::Standby(None),
             executing: None,
             reconnect: Some(Time::ZERO),
@@ -258,7 +263,8 @@ impl Forwarder {
         if let Some(standing) = self.standing.clone() {
             let (seen, own) = (lease.holder, Holder::new(&standing, &self.cx.settings.process));
             // When clusters merge, the old id is gone. Its last holder then takes the table along, once no other node has.
-            let left = self.last_held.as_ref().filter(|(last, _)| *last == seen && matches!(standing, Standing::Member(_)));
+            let left =
+                self.last_held.as_ref().filter(|(last, _)| *last == seen && matches!(standing, Standing::Member(_)));
             let (objection, moves_at) = (standing.objection(&seen), left.map(|(_, ended)| *ended + LEASE));
             let allowed_at = if objection.is_none() { Some(self.deferring_until) } else { moves_at };
             let objection = objection.filter(|_| allowed_at.is_none());

@@ -40,7 +40,9 @@ impl Standing {
             (Standing::Restored(_), _) => "this data directory was restored, and takes no table by itself".to_owned(),
             (_, owner) => format!("the table belongs to another installation of wrs ({owner})"),
         };
-        Some(format!("{why}; if this one should forward the rows from now on, run \"wrs outbox adopt\" with its settings"))
+        Some(format!(
+            "{why}; if this one should forward the rows from now on, run \"wrs outbox adopt\" with its settings"
+        ))
     }
 }
 

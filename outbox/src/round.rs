@@ -180,7 +180,13 @@ impl Round {
 
     /// Returns the body of the next request, or `None` if the round is complete. `elapsed` is the time since the rows were read,
     /// and the round has run out of time once that exceeds `patience`.
-    pub(crate) fn next_request(&mut self, bytes_max: usize, elapsed: Duration, patience: Duration, notes: &mut Notes) -> Option<Vec<u8>> {
+    pub(crate) fn next_request(
+        &mut self,
+        bytes_max: usize,
+        elapsed: Duration,
+        patience: Duration,
+        notes: &mut Notes,
+    ) -> Option<Vec<u8>> {
         let mut body = BODY_START.to_owned();
         while self.in_flight.len() < self.request_rows
             && let Some(entry) = self.queue.pop_front()
@@ -213,7 +219,13 @@ impl Round {
 
     /// Handles the response to the last request. `is_late` says that the node has run out of patience. An error means
     /// that the node accepts no batch now.
-    pub(crate) fn on_response(&mut self, status: u16, body: &[u8], is_late: bool, notes: &mut Notes) -> Result<(), String> {
+    pub(crate) fn on_response(
+        &mut self,
+        status: u16,
+        body: &[u8],
+        is_late: bool,
+        notes: &mut Notes,
+    ) -> Result<(), String> {
         let mut reply = Reply { status, ..serde_json::from_slice(body).unwrap_or_default() };
         let sent = self.in_flight.len();
         let results = match status {

@@ -53,7 +53,9 @@ pub trait Connection {
 pub fn failure(state: &str, message: &str) -> Failure {
     match state.get(..2) {
         Some("09" | "22" | "23" | "27" | "54" | "P0") => Failure::Row(message.to_owned()),
-        _ if state == "42P01" => Failure::Outage(format!("{message}; \"wrs outbox schema\" prints the SQL that creates it")),
+        _ if state == "42P01" => {
+            Failure::Outage(format!("{message}; \"wrs outbox schema\" prints the SQL that creates it"))
+        }
         _ => Failure::Outage(message.to_owned()),
     }
 }
@@ -265,7 +267,9 @@ impl<C: Connection> Session<C> {
             // It looks at their ends, because deleted rows gather at their starts.
             Statement::Occupied(lanes) => {
                 let last = format!("SELECT FROM {rows} WHERE lane = name ORDER BY id DESC LIMIT 1");
-                self.names(&format!("SELECT name FROM {} names (name), LATERAL ({last}) found", texts(lanes))).await.map(Reply::Lanes)
+                self.names(&format!("SELECT name FROM {} names (name), LATERAL ({last}) found", texts(lanes)))
+                    .await
+                    .map(Reply::Lanes)
             }
             Statement::Delete(published) => self.delete(published).await.map(Reply::Locked),
             Statement::Move { process, moves } => self.move_rows(process, moves).await,
@@ -279,7 +283,8 @@ impl<C: Connection> Session<C> {
     /// See [`Failure`].
     pub async fn watch(&self) -> Result<Lease, Failure> {
         let Tables { rows, lease } = &self.tables;
-        let first = |lanes: &str| format!("(SELECT true FROM {rows} WHERE {lanes} ORDER BY lane DESC, id DESC LIMIT 1)");
+        let first =
+            |lanes: &str| format!("(SELECT true FROM {rows} WHERE {lanes} ORDER BY lane DESC, id DESC LIMIT 1)");
         let watch = format!(
             "SELECT {}, l.holder, l.offered, is_free, CASE WHEN is_free THEN {} OR {} END
              FROM (SELECT) always LEFT JOIN {lease} l ON l.only_row, LATERAL (SELECT {IS_FREE} IS NOT FALSE AS is_free) free",
@@ -287,7 +292,8 @@ impl<C: Connection> Session<C> {
             first(&format!("lane = '{NEW}'")),
             first(&format!("lane > '{WAIT}'"))
         );
-        let row = self.call(&watch).await?.pop().ok_or_else(|| Failure::Outage("the lease cannot be read".to_owned()))?;
+        let row =
+            self.call(&watch).await?.pop().ok_or_else(|| Failure::Outage("the lease cannot be read".to_owned()))?;
         let [is_offered, is_free, is_stranded] = [5, 6, 7].map(|index| Self::is_true(&row, index));
         let holder = Holder(Self::field(&row, 4).unwrap_or_default());
         Ok(Lease { holder, is_free, is_offered, is_stranded, counts: Self::counts(&row) })
@@ -298,7 +304,11 @@ impl<C: Connection> Session<C> {
     /// # Errors
     /// See [`Failure`].
     pub async fn adopt(&self, standing: &Standing) -> Result<Holder, Failure> {
-        self.call(&format!("INSERT INTO {} (holder, expires) VALUES ('', 'epoch') ON CONFLICT DO NOTHING", self.tables.lease)).await?;
+        self.call(&format!(
+            "INSERT INTO {} (holder, expires) VALUES ('', 'epoch') ON CONFLICT DO NOTHING",
+            self.tables.lease
+        ))
+        .await?;
         loop {
             let seen = self.watch().await?.holder;
             if seen.owner() == standing.id() || self.ask(&seen, &seen.asked_by(standing)).await? == Reply::Done {
@@ -366,9 +376,12 @@ impl<C: Connection> Session<C> {
         if rows.iter().all(|row| row.data.is_some()) {
             return Ok(Reply::Rows(rows));
         }
-        let before = format!("sum(octet_length(data)) OVER (ORDER BY {order} ROWS UNBOUNDED PRECEDING) - octet_length(data)");
+        let before =
+            format!("sum(octet_length(data)) OVER (ORDER BY {order} ROWS UNBOUNDED PRECEDING) - octet_length(data)");
         let summed = format!("(SELECT *, {before} AS before FROM (SELECT * FROM {source}) head) summed");
-        self.select(&format!("{summed} WHERE before < {READ_BYTES} ORDER BY {order}"), self.data_bytes_max).await.map(Reply::Rows)
+        self.select(&format!("{summed} WHERE before < {READ_BYTES} ORDER BY {order}"), self.data_bytes_max)
+            .await
+            .map(Reply::Rows)
     }
 
     /// A text that cannot be converted to UTF-8 fails the whole query. Each row is then tried on its own, and those that have failed are
@@ -377,7 +390,9 @@ impl<C: Connection> Session<C> {
         let texts = [channel(), format!("CASE WHEN octet_length(data) <= {bytes_max} THEN data END"), options()];
         let select = |texts: [String; 3], verdict: &str| {
             let (texts, inserted, sent) = (texts.join(", "), age("inserted"), age("sent"));
-            format!("SELECT key, lane, id, {texts}, CASE WHEN options IS NOT NULL THEN {inserted} END, {sent}{verdict} FROM {source}")
+            format!(
+                "SELECT key, lane, id, {texts}, CASE WHEN options IS NOT NULL THEN {inserted} END, {sent}{verdict} FROM {source}"
+            )
         };
         let rows = match self.call(&select(texts.clone(), "")).await {
             Err(Failure::Row(_)) => {
@@ -452,7 +467,8 @@ impl<C: Connection> Session<C> {
 
     /// An error of wrs can have characters that the database's encoding lacks.
     fn storable(&self, error: &str) -> String {
-        let escape = |c: char| if c.is_ascii() || self.has_unicode { c.to_string() } else { c.escape_unicode().to_string() };
+        let escape =
+            |c: char| if c.is_ascii() || self.has_unicode { c.to_string() } else { c.escape_unicode().to_string() };
         error.chars().map(escape).collect()
     }
 

@@ -137,7 +137,7 @@ pub enum Reply {
 /// Why a [`Statement`] has failed, as a sentence for the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Failure {
-    /// A row has caused it, through its value, a constraint or a trigger. Nothing has changed, and the connection stays usable.
+    /// A row has caused it, through its value, a constraint or a trigger. No row has moved, and the connection stays usable.
     Row(String),
     /// Anything else. The statement may have taken effect, and the connection is closed.
     Outage(String),
@@ -154,5 +154,8 @@ impl From<Failure> for String {
 pub(crate) fn halve<T: Clone>(items: &[T], channel: impl Fn(&T) -> &str) -> Option<[Arc<[T]>; 2]> {
     let channels: BTreeSet<&str> = items.iter().map(&channel).collect();
     let middle = *channels.iter().nth(channels.len() / 2).filter(|_| channels.len() > 1)?;
-    Some([true, false].map(|is_first| items.iter().filter(|item| (channel(item) < middle) == is_first).cloned().collect()))
+    Some(
+        [true, false]
+            .map(|is_first| items.iter().filter(|item| (channel(item) < middle) == is_first).cloned().collect()),
+    )
 }

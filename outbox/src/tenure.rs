@@ -172,7 +172,10 @@ impl Tenure {
             let oldest = rounds.chain(self.inherited.filter(|_| self.lanes.has_doubts())).fold(now, Time::min);
             let claim = missing.or(self.claim.clone()).unwrap_or(0..=0);
             let is_offered = now < self.offer_until && now > self.acquired + OFFER_AFTER;
-            return Some((None, Statement::Renew { holder: self.holder.clone(), claim, in_flight: now - oldest, is_offered }));
+            return Some((
+                None,
+                Statement::Renew { holder: self.holder.clone(), claim, in_flight: now - oldest, is_offered },
+            ));
         }
         let sources = [None, Some(Stream::New), Some(Stream::Retry), Some(Stream::Slow)];
         for (turn, source) in sources.into_iter().enumerate().cycle().skip(self.turn + 1).take(sources.len()) {
@@ -193,7 +196,10 @@ impl Tenure {
         };
         let retries = [Stream::Retry, Stream::Slow].into_iter().filter_map(|stream| self.due(stream));
         let duration = retries.map(|due| due.saturating_sub(now)).fold(limit, Duration::min);
-        Some((Some(Stream::New), Statement::Wait { scope: self.floor.scope(&self.stalled | cx.deletions.blocked()), duration }))
+        Some((
+            Some(Stream::New),
+            Statement::Wait { scope: self.floor.scope(&self.stalled | cx.deletions.blocked()), duration },
+        ))
     }
 
     fn next_chore(&mut self, now: Time, cx: &Context) -> Option<Statement> {
@@ -297,7 +303,14 @@ impl Tenure {
         (slot.start, slot.stage) = (start, if may_overtake { Stage::Read(round) } else { Stage::Ready(round) });
     }
 
-    fn on_moved(&mut self, now: Time, stream: Stream, moves: &[Move], result: Result<Reply, Failure>, notes: &mut Notes) {
+    fn on_moved(
+        &mut self,
+        now: Time,
+        stream: Stream,
+        moves: &[Move],
+        result: Result<Reply, Failure>,
+        notes: &mut Notes,
+    ) {
         let slot = self.slots.entry(stream).or_default();
         slot.moves.pop_front();
         let rows = moves.iter().map(|moved| &moved.row);
@@ -352,19 +365,21 @@ impl Tenure {
         for (&stream, slot) in self.slots.iter_mut().filter(|(stream, _)| **stream != Stream::New || !lacks_claim) {
             let patience = if stream == Stream::Slow { LEASE } else { PATIENCE };
             slot.stage = match std::mem::take(&mut slot.stage) {
-                Stage::Ready(mut round) => match round.next_request(cx.settings.body_bytes_max, now - slot.start, patience, &mut cx.notes) {
-                    Some(body) => {
-                        actions.push(Action::Send(stream, Request { body, deadline, patience }));
-                        Stage::Sent(round, deadline.min(now + patience))
+                Stage::Ready(mut round) => {
+                    match round.next_request(cx.settings.body_bytes_max, now - slot.start, patience, &mut cx.notes) {
+                        Some(body) => {
+                            actions.push(Action::Send(stream, Request { body, deadline, patience }));
+                            Stage::Sent(round, deadline.min(now + patience))
+                        }
+                        None => {
+                            cx.on_published(stream, round.take_published());
+                            let moves;
+                            (moves, slot.progress) = round.finish();
+                            slot.moves.extend((!moves.is_empty()).then(|| moves.into()));
+                            Stage::Storing
+                        }
                     }
-                    None => {
-                        cx.on_published(stream, round.take_published());
-                        let moves;
-                        (moves, slot.progress) = round.finish();
-                        slot.moves.extend((!moves.is_empty()).then(|| moves.into()));
-                        Stage::Storing
-                    }
-                },
+                }
                 other => other,
             };
             if matches!(slot.stage, Stage::Storing) && slot.moves.is_empty() && !cx.deletions.has(Some(stream)) {

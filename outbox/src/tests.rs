@@ -225,4 +225,3 @@ fn names_and_texts_are_quoted() {
     }
     assert_eq!(literal("a'b\\'\0"), r"E'a''b\\'''");
 }
-

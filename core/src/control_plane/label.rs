@@ -38,7 +38,11 @@ pub(super) fn of_rest(catalogue: &Catalogue) -> u8 {
     });
     let storage = Some(catalogue.storage()).filter(|storage| storage.is_in_use());
     let installation = catalogue.installation().map(|new| Command::Identify { old: None, new: Some(new) });
-    of_commands(revocations.chain(installation).chain(storage.map(|storage| Command::Storage(StorageCommand::Replace(storage.clone())))))
+    of_commands(
+        revocations
+            .chain(installation)
+            .chain(storage.map(|storage| Command::Storage(StorageCommand::Replace(storage.clone())))),
+    )
 }
 
 /// Returns the label of a snapshot if only a newer release can read it.

@@ -80,7 +80,8 @@ pub(crate) fn read_snapshot(bytes: &Bytes) -> Option<Catalogue> {
 }
 
 fn catalogue_of(state: State) -> Catalogue {
-    let State { channels, hooks, scoped_tokens, revocations, storage, installation, number: _, members: _, left: _ } = state;
+    let State { channels, hooks, scoped_tokens, revocations, storage, installation, number: _, members: _, left: _ } =
+        state;
     let mut catalogue = Catalogue::new();
     let mut apply = |command| _ = catalogue.apply(Time::ZERO, 0, &command);
     for (id, channel) in channels {

@@ -39,7 +39,9 @@ use std::collections::BTreeSet;
 use bytes::{BufMut, Bytes, BytesMut};
 use wrs_raft::{Input, SnapshotMeta};
 
-use super::codec::{VERSION, put_installation, read_installation, put_revocation, put_scoped_token, read_revocation, read_scoped_token};
+use super::codec::{
+    VERSION, put_installation, put_revocation, put_scoped_token, read_installation, read_revocation, read_scoped_token,
+};
 use super::{Cluster, Directive, State, label, storage_codec};
 use crate::auth::tokens::ScopedToken;
 use crate::base::boxed_map::BoxedMap;
@@ -156,7 +158,11 @@ impl Builder {
             }
             Command::Reset => *self = Builder::new(),
             // These are written after the last slice.
-            Command::RevokeUser { .. } | Command::LiftRevocation { .. } | Command::Storage(_) | Command::Identify { .. } | Command::Node(_) => {}
+            Command::RevokeUser { .. }
+            | Command::LiftRevocation { .. }
+            | Command::Storage(_)
+            | Command::Identify { .. }
+            | Command::Node(_) => {}
         }
     }
 

@@ -73,7 +73,9 @@ impl Channels {
     }
 
     fn obstacle(&self, now: Time, place: &Place) -> Option<Obstacle> {
-        let applies = |(other, obstacle, end): &&(Place, Obstacle, Time)| other == place && now < *end && *obstacle != Obstacle::Locked;
+        let applies = |(other, obstacle, end): &&(Place, Obstacle, Time)| {
+            other == place && now < *end && *obstacle != Obstacle::Locked
+        };
         self.obstacles.iter().find(applies).map(|(_, obstacle, _)| *obstacle)
     }
 
@@ -117,12 +119,17 @@ impl Channels {
         assert!(record.committed.is_some(), "row {index} is published, but not committed");
         if record.is_stored {
             // Permitted by docs/spec/transactions.md#the-outbox: a locked row is repeated with only its key.
-            assert!(resent.is_some() || self.were_locked.contains(&place.0), "row {index} is repeated as if it were new");
+            assert!(
+                resent.is_some() || self.were_locked.contains(&place.0),
+                "row {index} is repeated as if it were new"
+            );
             return (200, "");
         }
         if resent.is_some_and(|age| age > KEY_MEMORY_MS) {
-            let was_clear = record.refused.is_some_and(|refused| refused > self.excused_until) && !self.were_locked.contains(&place.0);
-            let is_full = matches!(obstacles, (Some(Obstacle::Full | Obstacle::Missing), _) | (_, Some(Obstacle::Full)));
+            let was_clear = record.refused.is_some_and(|refused| refused > self.excused_until)
+                && !self.were_locked.contains(&place.0);
+            let is_full =
+                matches!(obstacles, (Some(Obstacle::Full | Obstacle::Missing), _) | (_, Some(Obstacle::Full)));
             assert!(is_full || !was_clear, "row {index} was clearly refused, and is in doubt");
             if !is_full {
                 record.was_unknown = true;
@@ -146,8 +153,11 @@ impl Channels {
 
     fn store(&mut self, index: usize) {
         let record = &self.records[index];
-        for (other, earlier) in self.records[..index].iter().enumerate().filter(|(_, earlier)| !earlier.is_stored && !earlier.is_bad) {
-            let precedes = earlier.transaction == record.transaction || earlier.committed.is_some_and(|time| time < record.began);
+        for (other, earlier) in
+            self.records[..index].iter().enumerate().filter(|(_, earlier)| !earlier.is_stored && !earlier.is_bad)
+        {
+            let precedes =
+                earlier.transaction == record.transaction || earlier.committed.is_some_and(|time| time < record.began);
             // Permitted by docs/outbox.md#rows-that-stay-in-the-table: a row that waits for its group holds up only that group.
             let is_passed = earlier.place != record.place && self.were_full.contains(&earlier.place);
             assert!(!precedes || earlier.place.0 != record.place.0 || is_passed, "row {index} overtakes row {other}");
@@ -158,7 +168,8 @@ impl Channels {
 
     /// Fails if a row waits although its own channel and group would take it.
     pub(crate) fn check_waits(&self, now: Time, has_too_many_lanes: bool) {
-        for (index, record) in self.records.iter().enumerate().filter(|(_, record)| !record.is_stored && !record.is_bad) {
+        for (index, record) in self.records.iter().enumerate().filter(|(_, record)| !record.is_stored && !record.is_bad)
+        {
             let Some(committed) = record.committed else { continue };
             let places = [record.place.clone(), (record.place.0.clone(), None)];
             let free = places.iter().filter_map(|place| self.free_since.get(place)).copied();

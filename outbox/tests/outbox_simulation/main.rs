@@ -38,7 +38,8 @@ fn the_guarantees_hold() {
 #[test]
 #[ignore = "needs PostgreSQL"]
 fn the_model_agrees_with_the_database_needs_postgres() {
-    let (postgres, runtime) = (postgres::Postgres::start(), tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap());
+    let (postgres, runtime) =
+        (postgres::Postgres::start(), tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap());
     for seed in seeds(0..4) {
         runtime.block_on(postgres.replay(seed, &World::run(seed).table.trace));
     }

@@ -5,6 +5,7 @@ use std::os::unix::fs::{MetadataExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::rc::Rc;
 use std::time::Duration;
 
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
@@ -39,7 +40,9 @@ impl Postgres {
     fn run(&self, program: &str, arguments: &[&str]) -> bool {
         // Debian keeps the server's programs out of PATH.
         let versions = Path::new("/usr/lib/postgresql").read_dir().into_iter().flatten().flatten();
-        let mut command = Command::new(versions.map(|version| version.path().join("bin").join(program)).max().unwrap_or(program.into()));
+        let mut command = Command::new(
+            versions.map(|version| version.path().join("bin").join(program)).max().unwrap_or(program.into()),
+        );
         if self.is_root {
             command.uid(NOBODY).gid(NOBODY);
         }
@@ -48,9 +51,15 @@ impl Postgres {
     }
 
     async fn connect(&self) -> Link {
-        let (client, connection) = tokio_postgres::Config::new().host_path(&self.folder).user("test").dbname("postgres").connect(NoTls).await.unwrap();
+        let (client, connection) = tokio_postgres::Config::new()
+            .host_path(&self.folder)
+            .user("test")
+            .dbname("postgres")
+            .connect(NoTls)
+            .await
+            .unwrap();
         tokio::spawn(connection);
-        Link(client)
+        Link(Rc::new(client))
     }
 
     pub(crate) async fn replay(&self, seed: u64, trace: &[Step]) {
@@ -66,7 +75,8 @@ impl Postgres {
                 tables.schema()
             ))
             .await;
-        let session = Session::open(self.connect().await, tables, 1_000).await.unwrap();
+        let own = self.connect().await;
+        let session = Session::open(own.clone(), tables, 1_000).await.unwrap();
         // The real number of each of the model's transactions, and the connections of the open ones.
         let (mut numbers, mut open, mut idle) = (BTreeMap::<u64, u64>::new(), BTreeMap::<u64, Link>::new(), Vec::new());
         for (index, step) in trace.iter().enumerate() {
@@ -76,14 +86,19 @@ impl Postgres {
                         Some(link) => link,
                         None => self.connect().await,
                     };
-                    numbers.insert(*transaction, link.run("BEGIN; SELECT pg_current_xact_id()").await[0].get(0).unwrap().parse().unwrap());
+                    numbers.insert(
+                        *transaction,
+                        link.run("BEGIN; SELECT pg_current_xact_id()").await[0].get(0).unwrap().parse().unwrap(),
+                    );
                     open.insert(*transaction, link);
                 }
                 Step::Change(Change::Insert(transaction, row)) => {
                     let (key, channel, data) = (&row.key, &row.channel, row.data.as_ref().unwrap());
                     let options = row.options.as_ref().map_or("NULL".to_owned(), |options| format!("'{options}'"));
                     let values = format!("('{key}', '{channel}', '{data}', {options})");
-                    open[transaction].run(&format!("INSERT INTO {table} (key, channel, data, options) VALUES {values}")).await;
+                    open[transaction]
+                        .run(&format!("INSERT INTO {table} (key, channel, data, options) VALUES {values}"))
+                        .await;
                 }
                 Step::Change(Change::Lock(transaction, key)) => {
                     open[transaction].run(&format!("SELECT FROM {table} WHERE key = '{key}' FOR UPDATE")).await;
@@ -93,8 +108,12 @@ impl Postgres {
                     link.run(if *commits { "COMMIT" } else { "ROLLBACK" }).await;
                     idle.push(link);
                 }
-                Step::Change(Change::Trigger(is_on)) => _ = admin.run(&format!("UPDATE switch SET is_on = {is_on}")).await,
-                Step::Change(Change::ClearErrors) => _ = admin.run("UPDATE outbox SET error = NULL WHERE error IS NOT NULL").await,
+                Step::Change(Change::Trigger(is_on)) => {
+                    _ = admin.run(&format!("UPDATE switch SET is_on = {is_on}")).await
+                }
+                Step::Change(Change::ClearErrors) => {
+                    _ = admin.run("UPDATE outbox SET error = NULL WHERE error IS NOT NULL").await
+                }
                 Step::Change(Change::RestartIds) => _ = admin.run("SELECT setval('outbox_id_seq', 1, false)").await,
                 Step::Change(Change::Adopt(standing)) => _ = session.adopt(standing).await.unwrap(),
                 Step::Statement(statement, was_expired, expected) => {
@@ -106,19 +125,38 @@ impl Postgres {
                             admin.run(&format!("UPDATE outbox_lease SET expires = now() + interval '{shift}' WHERE expires > 'epoch'")).await;
                         }
                         Statement::Wait { scope, .. } | Statement::ReadNew { scope, .. } => {
-                            scope.stragglers.iter_mut().for_each(|(transaction, _)| *transaction = numbers[&*transaction]);
+                            scope
+                                .stragglers
+                                .iter_mut()
+                                .for_each(|(transaction, _)| *transaction = numbers[&*transaction]);
                         }
                         _ => {}
                     }
                     if let Statement::Wait { duration, .. } = &mut statement {
                         *duration = Duration::from_micros(1).min(*duration);
                     }
+                    // A deletion that fails may have removed some rows, depending on which have ever been locked.
+                    if expected.is_err() {
+                        own.run("BEGIN").await;
+                    }
                     let mut actual = session.execute(&statement).await.map(without_times);
+                    if expected.is_err() {
+                        own.run("ROLLBACK").await;
+                    }
                     // The real server has further transactions, so it lists more of the youngest ones.
-                    if let (Ok(Reply::Renewed(own, real)), Ok(Reply::Renewed(model_own, model))) = (&mut actual, expected) {
+                    if let (Ok(Reply::Renewed(own, real)), Ok(Reply::Renewed(model_own, model))) =
+                        (&mut actual, expected)
+                    {
                         assert!(numbers.values().all(|number| number < own));
-                        assert!(model.iter().all(|transaction| real.contains(&numbers[transaction])), "seed {seed}, step {index}");
-                        assert!(numbers.iter().all(|(transaction, number)| open.contains_key(transaction) || !real.contains(number)));
+                        assert!(
+                            model.iter().all(|transaction| real.contains(&numbers[transaction])),
+                            "seed {seed}, step {index}"
+                        );
+                        assert!(
+                            numbers
+                                .iter()
+                                .all(|(transaction, number)| open.contains_key(transaction) || !real.contains(number))
+                        );
                         actual = Ok(Reply::Renewed(*model_own, model.clone()));
                     }
                     assert_eq!(actual, expected.clone().map(without_times), "seed {seed}, step {index}: {statement:?}");
@@ -140,13 +178,16 @@ fn without_times(mut reply: Reply) -> Reply {
         Reply::Lease(lease) => lease.counts.oldest = Duration::ZERO,
         Reply::Counted(counts, _) => counts.oldest = Duration::ZERO,
         Reply::Acquired(age) => *age = age.and(Some(Duration::ZERO)),
-        Reply::Rows(rows) => rows.iter_mut().for_each(|row| (row.age, row.sent) = (Duration::ZERO, row.sent.and(Some(Duration::ZERO)))),
+        Reply::Rows(rows) => {
+            rows.iter_mut().for_each(|row| (row.age, row.sent) = (Duration::ZERO, row.sent.and(Some(Duration::ZERO))))
+        }
         _ => {}
     }
     reply
 }
 
-struct Link(Client);
+#[derive(Clone)]
+struct Link(Rc<Client>);
 
 impl Link {
     async fn run(&self, text: &str) -> Vec<SimpleQueryRow> {

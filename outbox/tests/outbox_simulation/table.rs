@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use wrs_outbox::{Counts, Failure, Holder, LEASE, Lease, Move, NEW, REFUSED, Reply, Row, Scope, Standing, Statement, Time, WAIT};
+use wrs_outbox::{
+    Counts, Failure, Holder, LEASE, Lease, Move, NEW, REFUSED, Reply, Row, Scope, Standing, Statement, Time, WAIT,
+};
 
 /// While the trigger is on, a row with this in its data can be neither deleted nor moved.
 pub(crate) const POISON: &str = "poison";
@@ -93,7 +95,9 @@ impl Table {
             Change::Trigger(is_on) => self.has_trigger = is_on,
             Change::ClearErrors => self.rows.values_mut().for_each(|stored| stored.has_error = false),
             Change::RestartIds => (self.last_id, self.dead) = (0, BTreeSet::new()),
-            Change::Adopt(standing) if standing.id() != self.holder.owner() => self.holder = self.holder.asked_by(&standing),
+            Change::Adopt(standing) if standing.id() != self.holder.owner() => {
+                self.holder = self.holder.asked_by(&standing)
+            }
             Change::Adopt(_) => {}
         }
     }
@@ -175,7 +179,9 @@ impl Table {
                 (self.holder, self.expires, self.is_offered) = (holder.clone(), Some(now + LEASE), false);
                 for stored in self.rows.values_mut().filter(|stored| stored.row.lane == NEW) {
                     let is_free = !self.open.contains(&stored.inserter) && !self.open.contains(&stored.locker);
-                    if let Some((claimed, _)) = self.claim.as_ref().filter(|(_, ids)| is_free && ids.contains(&stored.row.id)) {
+                    if let Some((claimed, _)) =
+                        self.claim.as_ref().filter(|(_, ids)| is_free && ids.contains(&stored.row.id))
+                    {
                         stored.sent.get_or_insert(stored.inserted.max(*claimed));
                     }
                 }
@@ -204,7 +210,9 @@ impl Table {
             Statement::ReadNew { scope, count } => Reply::Rows(self.new_rows(scope).take(*count).map(read).collect()),
             Statement::ReadLanes(reads) => {
                 let heads = reads.iter().flat_map(|wanted| {
-                    self.rows.range((wanted.lane.clone(), wanted.from)..=(wanted.lane.clone(), i64::MAX)).take(wanted.count)
+                    self.rows
+                        .range((wanted.lane.clone(), wanted.from)..=(wanted.lane.clone(), i64::MAX))
+                        .take(wanted.count)
                 });
                 Reply::Rows(heads.map(|(_, stored)| read(stored)).collect())
             }
@@ -212,7 +220,9 @@ impl Table {
                 let later: BTreeSet<&String> = self.lanes().filter(|lane| *lane > after).collect();
                 Reply::Lanes(later.into_iter().take(*count).cloned().collect())
             }
-            Statement::Occupied(names) => Reply::Lanes(self.lanes().filter(|lane| names.contains(*lane)).cloned().collect()),
+            Statement::Occupied(names) => {
+                Reply::Lanes(self.lanes().filter(|lane| names.contains(*lane)).cloned().collect())
+            }
             Statement::Delete(rows) => {
                 let locked = self.locked(rows.iter());
                 let free = || rows.iter().filter(|row| !locked.contains(row));
@@ -232,7 +242,9 @@ impl Table {
                 keys(&locked)
             }
             Statement::Survey { process } => self.survey(process),
-            Statement::Acquire { .. } | Statement::Ask { .. } | Statement::Renew { .. } | Statement::Move { .. } => Reply::Denied,
+            Statement::Acquire { .. } | Statement::Ask { .. } | Statement::Renew { .. } | Statement::Move { .. } => {
+                Reply::Denied
+            }
         })
     }
 
@@ -255,7 +267,11 @@ impl Table {
         }
         let count = |test: fn(&&Stored) -> bool| self.visible().filter(test).count() as u64;
         let (backlog, refused) = (count(|stored| !stored.is_refused()), count(|stored| stored.is_refused()));
-        self.counts = Counts { backlog, waiting: count(|stored| stored.row.lane.starts_with(WAIT)), refused, oldest: Time::ZERO };
-        Reply::Counted(self.counts, self.visible().next().filter(|stored| stored.row.lane == NEW).map(|stored| stored.row.id))
+        self.counts =
+            Counts { backlog, waiting: count(|stored| stored.row.lane.starts_with(WAIT)), refused, oldest: Time::ZERO };
+        Reply::Counted(
+            self.counts,
+            self.visible().next().filter(|stored| stored.row.lane == NEW).map(|stored| stored.row.id),
+        )
     }
 }

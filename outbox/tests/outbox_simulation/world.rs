@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::json;
-use wrs_outbox::{Action, Event, Failure, Forwarder, Input, LEASE, Metrics, Request, Row, Settings, Standing, Statement, Stream, Time};
+use wrs_outbox::{
+    Action, Event, Failure, Forwarder, Input, LEASE, Metrics, Request, Row, Settings, Standing, Statement, Stream, Time,
+};
 
 use crate::channels::{Channels, Obstacle, Record};
 use crate::table::{Change, POISON, Table};
@@ -166,7 +168,14 @@ impl World {
     }
 
     fn on(&mut self, happening: Happening) {
-        if self.is_traced && !matches!(happening, Happening::Check | Happening::Execute(..) | Happening::Local(_, _, Local::Wake | Local::Publish(..) | Local::Respond(..))) {
+        if self.is_traced
+            && !matches!(
+                happening,
+                Happening::Check
+                    | Happening::Execute(..)
+                    | Happening::Local(_, _, Local::Wake | Local::Publish(..) | Local::Respond(..))
+            )
+        {
             eprintln!("{:?} {happening:?}", self.now);
         }
         match happening {
@@ -260,9 +269,13 @@ impl World {
     }
 
     fn insert_row(&mut self, transaction: u64, (channel, group): (String, Option<String>), kind: &str) {
-        let (index, options) = (self.channels.records.len(), group.as_ref().map(|group| format!("{{\"group\": \"{group}\"}}")));
+        let (index, options) =
+            (self.channels.records.len(), group.as_ref().map(|group| format!("{{\"group\": \"{group}\"}}")));
         let (key, data) = (format!("00000000-0000-0000-0000-{index:012}"), Some(format!("{index} {kind}")));
-        self.table.change(self.now, Change::Insert(transaction, Row { key, channel: channel.clone(), data, options, ..Row::default() }));
+        self.table.change(
+            self.now,
+            Change::Insert(transaction, Row { key, channel: channel.clone(), data, options, ..Row::default() }),
+        );
         let mut record = Record::default();
         (record.place, record.transaction, record.began) = ((channel, group), transaction, self.now);
         record.is_bad = matches!(kind, "invalid" | "closed");
@@ -283,7 +296,9 @@ impl World {
             }
             6 | 7 => {
                 let free = self.table.visible().filter(|stored| !stored.is_refused() && !self.table.is_locked(stored));
-                if let Some(row) = free.min_by_key(|stored| stored.row.channel != channel).map(|stored| stored.row.clone()) {
+                if let Some(row) =
+                    free.min_by_key(|stored| stored.row.channel != channel).map(|stored| stored.row.clone())
+                {
                     let transaction = self.table.begin(self.now);
                     self.table.change(self.now, Change::Lock(transaction, row.key));
                     self.channels.obstruct((row.channel, None), Obstacle::Locked, end);
@@ -387,7 +402,8 @@ impl World {
             let code = (!limit.is_zero()).then_some("storage-unavailable");
             (Duration::ZERO, 200, json!({"data": vec![json!({"status": 503, "code": code}); count]}))
         } else {
-            let has_lease = self.table.holder.process() == server.process.to_string() && !self.table.is_expired(self.now);
+            let has_lease =
+                self.table.holder.process() == server.process.to_string() && !self.table.is_expired(self.now);
             assert!(has_lease, "server {index} publishes without the lease");
             let id = server.standing.as_ref().unwrap().id();
             assert!(self.rightful.get(id).is_some_and(|until| self.now < *until), "a stranger, {id:?}, publishes");
@@ -403,7 +419,11 @@ impl World {
     fn on_local(&mut self, index: usize, local: Local) {
         let (now, server) = (self.now, &mut self.servers[index]);
         let input = match local {
-            Local::Publish(stream, number, _) | Local::Respond(stream, number, _) if server.requests.get(&stream) != Some(&number) => return,
+            Local::Publish(stream, number, _) | Local::Respond(stream, number, _)
+                if server.requests.get(&stream) != Some(&number) =>
+            {
+                return;
+            }
             Local::Publish(stream, number, request) => return self.publish(index, stream, number, &request),
             Local::Respond(stream, _, input) => {
                 server.requests.remove(&stream);
@@ -452,11 +472,17 @@ impl World {
     fn check_end(&self) {
         let bad = self.channels.records.iter().filter(|record| record.is_bad && record.committed.is_some()).count();
         let left: Vec<_> = self.table.visible().collect();
-        assert!(left.len() == bad && left.iter().all(|stored| stored.has_error), "{bad} rows are bad, and these are left: {left:?}");
+        assert!(
+            left.len() == bad && left.iter().all(|stored| stored.has_error),
+            "{bad} rows are bad, and these are left: {left:?}"
+        );
         assert!(self.logged_unknown <= self.channels.unknown, "a row that was not published is reported as unknown");
         assert_eq!(self.servers.iter().filter(|server| server.metrics.is_forwarding).count(), 1);
         for Server { metrics, standing, idle_statements, .. } in &self.servers {
-            assert!(*idle_statements <= 5 * (END - IDLE_START).as_secs(), "an idle forwarder sends {idle_statements} statements");
+            assert!(
+                *idle_statements <= 5 * (END - IDLE_START).as_secs(),
+                "an idle forwarder sends {idle_statements} statements"
+            );
             assert_eq!(metrics.is_foreign, standing.as_ref().unwrap().id() != self.table.holder.owner());
             assert_eq!((metrics.counts.backlog, metrics.counts.refused, metrics.is_stranded), (0, bad as u64, false));
         }

@@ -11,8 +11,20 @@ use std::fs;
 use std::path::Path;
 
 /// The folders of the crates.
-const CRATES: [&str; 12] =
-    ["benches", "cli", "core", "fuzz", "node", "outbox", "pages", "raft", "runtime-glommio", "runtime-smol", "storage", "tests"];
+const CRATES: [&str; 12] = [
+    "benches",
+    "cli",
+    "core",
+    "fuzz",
+    "node",
+    "outbox",
+    "pages",
+    "raft",
+    "runtime-glommio",
+    "runtime-smol",
+    "storage",
+    "tests",
+];
 /// Modules whose submodules all implement one type, the simulator's `World`, and so may import each other.
 const ONE_MACHINE: [&str; 2] = ["tests::sim::cluster", "tests::sim::raft"];
 

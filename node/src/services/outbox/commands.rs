@@ -42,8 +42,12 @@ pub(crate) fn check(config: &Config, options: &Options) -> Result<Option<Finding
     match (standing.as_ref().unwrap_or(&Standing::Guest).objection(&holder), standing) {
         (None, _) => Ok(Some(Finding::Usable(tables.name().to_owned()))),
         (Some(why), Some(Standing::Member(_) | Standing::Restored(_))) => Err(why),
-        (Some(why), Some(Standing::Guest)) => Ok(Some(Finding::Foreign(format!("this server will not forward: {why}")))),
-        (Some(why), None) => Ok(Some(Finding::Foreign(format!("this node will forward only if it is or joins the owner: {why}")))),
+        (Some(why), Some(Standing::Guest)) => {
+            Ok(Some(Finding::Foreign(format!("this server will not forward: {why}"))))
+        }
+        (Some(why), None) => {
+            Ok(Some(Finding::Foreign(format!("this node will forward only if it is or joins the owner: {why}"))))
+        }
     }
 }
 
@@ -54,8 +58,9 @@ pub(crate) fn run(command: &OutboxCommand, config: &Config, options: &Options) -
         return Ok(tables.schema());
     }
     let (server, _) = read_settings(options)?.ok_or("WRS_OUTBOX is not set; pass the server's file with --config")?;
-    let standing = standing(config, options)?
-        .ok_or("the data directory has no id yet; start its node with WRS_OUTBOX, and upgrade all nodes of its cluster")?;
+    let standing = standing(config, options)?.ok_or(
+        "the data directory has no id yet; start its node with WRS_OUTBOX, and upgrade all nodes of its cluster",
+    )?;
     let adopt = async { database::open(&server, &tables, 0).await?.adopt(&standing).await };
     let previous = runtime().map_err(|error| error.to_string())?.block_on(adopt)?;
     let now = match standing.id() {

@@ -23,7 +23,10 @@ fn describe(error: &tokio_postgres::Error) -> Failure {
     })
 }
 
-async fn within<T>(limit: Duration, call: impl Future<Output = Result<T, tokio_postgres::Error>>) -> Result<T, Failure> {
+async fn within<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, tokio_postgres::Error>>,
+) -> Result<T, Failure> {
     let late = |_| Failure::Outage(format!("the database has not responded within {} seconds", limit.as_secs()));
     timeout(limit, call).await.map_err(late)?.map_err(|error| describe(&error))
 }
@@ -41,7 +44,11 @@ impl Drop for Database {
 
 /// Connects to the first host that responds, and tries the tables. Each host has its own time limit, because the driver's covers only the
 /// handshake of TCP.
-pub(super) async fn open(server: &Server, tables: &Tables, data_bytes_max: usize) -> Result<Session<Database>, Failure> {
+pub(super) async fn open(
+    server: &Server,
+    tables: &Tables,
+    data_bytes_max: usize,
+) -> Result<Session<Database>, Failure> {
     let mut failure = Failure::Outage("the URL has no host".to_owned());
     for config in one_per_host(&server.config) {
         let limit = config.get_connect_timeout().copied().unwrap_or(TIMEOUT);

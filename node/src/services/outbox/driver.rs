@@ -11,7 +11,9 @@ use wrs_core::config::Secret;
 use wrs_core::host::OutboxMetrics;
 use wrs_core::unstable::event::Event as Logged;
 use wrs_outbox::sql::Tables;
-use wrs_outbox::{Action, Counts, Event, Failure, Forwarder, Input, Metrics, Note, Reply, Request, Settings, Statement, Stream, Time};
+use wrs_outbox::{
+    Action, Counts, Event, Failure, Forwarder, Input, Metrics, Note, Reply, Request, Settings, Statement, Stream, Time,
+};
 
 use super::publisher::Publisher;
 use super::url::Server;
@@ -98,7 +100,9 @@ pub(super) async fn run(
                 Action::Send(stream, request) => {
                     let start = || {
                         let mut own = publisher();
-                        Worker::start(&inputs, async move |request| Input::Responded(stream, own.publish(&request).await))
+                        Worker::start(&inputs, async move |request| {
+                            Input::Responded(stream, own.publish(&request).await)
+                        })
                     };
                     streams.entry(stream).or_insert_with(start).send(request);
                 }
@@ -125,7 +129,9 @@ fn logged(event: Event) -> Logged {
         Event::LeaseEnded(reason) => Logged::OutboxLeaseEnded { reason },
         Event::Refused(Note { count, channel, reason }) => Logged::OutboxRowsRefused { count, channel, reason },
         Event::Waiting(Note { count, channel, reason }) => Logged::OutboxRowsWaiting { count, channel, reason },
-        Event::OutcomeUnknown(Note { count, channel, reason }) => Logged::OutboxOutcomeUnknown { count, channel, reason },
+        Event::OutcomeUnknown(Note { count, channel, reason }) => {
+            Logged::OutboxOutcomeUnknown { count, channel, reason }
+        }
         Event::OptionsIgnored(Note { reason, .. }) => Logged::OutboxOptionsIgnored { reason },
     }
 }

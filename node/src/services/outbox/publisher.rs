@@ -68,7 +68,9 @@ impl Publisher {
             body.len()
         );
         // The node closes a connection that has been idle for long.
-        let is_open = |stream: &TcpStream| stream.try_read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+        let is_open = |stream: &TcpStream| {
+            stream.try_read(&mut [0]).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+        };
         let exchange = async {
             let mut stream = self.stream.take().filter(is_open).map_or_else(|| self.connect(), Ok)?;
             let response = exchange(&mut stream, &[head.as_bytes(), body].concat()).await?;

@@ -100,7 +100,11 @@ pub(super) fn one_per_host(all: &tokio_postgres::Config) -> Vec<tokio_postgres::
     let count = all.get_hosts().len().max(all.get_hostaddrs().len());
     // The driver explains lists that do not fit together.
     let fits = |length: usize| length == 0 || length == count;
-    if count == 1 || !fits(all.get_hosts().len()) || !fits(all.get_hostaddrs().len()) || !fits(all.get_ports().len()) && all.get_ports().len() > 1 {
+    if count == 1
+        || !fits(all.get_hosts().len())
+        || !fits(all.get_hostaddrs().len())
+        || !fits(all.get_ports().len()) && all.get_ports().len() > 1
+    {
         return vec![all.clone()];
     }
     let of_host = |index: usize| {

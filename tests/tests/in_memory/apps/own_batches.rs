@@ -1,7 +1,7 @@
 //! The strict order of batches from the node's own client, on which the outbox's forwarder relies.
 
 use serde_json::{Value, json};
-use wrs_core::unstable::batch::OWN_CLIENT;
+use wrs_core::unstable::batch::{DEADLINE_HEADER, OWN_CLIENT};
 
 use super::app::{API_TOKEN, App, STEP, body, request_text};
 
@@ -20,8 +20,12 @@ fn message(channel: &str, data: &str) -> Value {
 }
 
 fn publish(app: &mut App, messages: &[Value]) -> Vec<Value> {
+    publish_with(app, "", messages)
+}
+
+fn publish_with(app: &mut App, headers: &str, messages: &[Value]) -> Vec<Value> {
     let (conn, text) = (app.node.open(OWN_CLIENT, false), json!({"messages": messages}).to_string());
-    app.node.write(conn, request_text("POST", "/messages", API_TOKEN, "", &text).as_bytes());
+    app.node.write(conn, request_text("POST", "/messages", API_TOKEN, headers, &text).as_bytes());
     let response = (0..150).find_map(|_| {
         app.node.advance(STEP);
         app.node.response(conn)
@@ -45,6 +49,14 @@ fn a_small_task_does_not_overtake_one_that_a_full_queue_has_refused() {
     let ordinary = app.manage("POST", "/messages", &json!({"messages": messages}).to_string());
     assert_eq!(statuses(ordinary.as_array().unwrap()), [200, 503, 200, 200, 200]);
     assert_eq!(ordinary[1].get("detail"), None);
+}
+
+#[test]
+fn nothing_is_published_after_the_deadline() {
+    let (mut app, messages) = (start(), [message("log:a", "1"), message("jobs:a", "2")]);
+    let header = |deadline: u64| format!("{DEADLINE_HEADER}: {deadline} 5000000000\r\n");
+    assert_eq!(statuses(&publish_with(&mut app, &header(0), &messages)), [503, 503]);
+    assert_eq!(statuses(&publish_with(&mut app, &header(u64::MAX), &messages)), [200, 200]);
 }
 
 #[test]
