@@ -148,6 +148,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot use the outbox"
           action: "The event outbox-unavailable in that node's log has the reason. Committed rows stay in the table until a node can forward them."
+      - alert: WrsOutboxStranded
+        expr: max by (job) (wrs_outbox_stranded) == 1
+        for: 1m
+        annotations:
+          summary: "Rows wait in the outbox, and no server forwards them"
+          action: "Start a node of the table's owner. If the log has outbox-foreign, as after a restore, run `wrs outbox adopt` on the installation that should get the rows."
       # Every node reports the same counts.
       - alert: WrsOutboxLags
         expr: max by (job) (wrs_outbox_oldest_seconds and wrs_outbox_connected == 1) > 60

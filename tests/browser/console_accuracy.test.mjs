@@ -337,6 +337,8 @@ describe('the accuracy of the console', { skip: withoutChromium }, () => {
       [{ connected: 1 }, 'outbox hint', 'Outbox: 0 rows to publish. Refused: 0.'],
       [{ connected: 1, backlog_rows: 1200, waiting_rows: 7, oldest_seconds: 120, refused_rows: 1 }, 'outbox notice warn',
         'Outbox: 1,200 rows to publish, the oldest for 2 min. Waiting for a channel or group: 7. Refused: 1.'],
+      [{ connected: 1, foreign: 1, stranded: 1 }, 'outbox notice warn',
+        'Outbox: rows wait, and no server forwards them. This installation does not own the table, and leaves it alone. "wrs outbox adopt" hands it over. Refused: 0.'],
       [{ connected: 0, backlog_rows: 3 }, 'outbox notice', 'Outbox: this node cannot use the database. The event outbox-unavailable in its log has the reason.'],
     ]) {
       metrics = values;

@@ -285,6 +285,20 @@ tests:
               summary: "The engine keeps refusing the writes of alone (read_only)"
               action: "The event engine-error in that node's log has the engine's reply. Free its memory, start its missing replicas, or repair its snapshots."
 
+  - name: rows that nobody forwards alert, but a takeover does not
+    interval: 1m
+    input_series:
+      - {series: 'wrs_outbox_stranded{job="wrs",instance="a"}', values: 0 1 0 0 1x5}
+      - {series: 'wrs_outbox_stranded{job="wrs",instance="b"}', values: 0 1 0 0 1x5}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="WrsOutboxStranded",alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: count(ALERTS{alertname="WrsOutboxStranded",alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{}', value: 1}
+
   - name: the outbox alerts once for all nodes, and ignores the last counts of one that has lost the database
     interval: 1m
     input_series:

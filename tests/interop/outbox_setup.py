@@ -61,18 +61,18 @@ def glommio() -> str:
 class Database:
     """A new database in a PostgreSQL that listens on TCP. The tests use it as a superuser, and wrs as `role`."""
 
-    def __init__(self, postgres: Postgres) -> None:
+    def __init__(self, postgres: Postgres, options: str = "") -> None:
         self.postgres = postgres
         self.name = self.role = f"outbox_{next(numbers)}"
         with psycopg.connect(postgres.url, autocommit=True) as connection:
-            connection.execute(f"CREATE DATABASE {self.name}")
+            connection.execute(f"CREATE DATABASE {self.name} {options}")
             connection.execute(f"CREATE ROLE {self.role} LOGIN PASSWORD '{PASSWORD}'")
 
     def url(self, query: str = "sslmode=disable", host: str = "localhost", port: str | None = None) -> str:
         return f"postgres://{self.role}:{PASSWORD}@{host}:{port or self.postgres.port}/{self.name}?{query}".removesuffix("?")
 
     def connect(self, *, autocommit: bool = False) -> psycopg.Connection[Any]:
-        return psycopg.connect(self.postgres.url, dbname=self.name, autocommit=autocommit)
+        return psycopg.connect(self.postgres.url, dbname=self.name, client_encoding="UTF8", autocommit=autocommit)
 
     def create_tables(self, binary: str) -> Database:
         schema = subprocess.check_output([binary, "outbox", "schema"], env={}, text=True, timeout=PATIENCE)
@@ -89,7 +89,7 @@ class Database:
     def insert(self, channel: str, *texts: str, **options: object) -> None:
         """Inserts rows in one transaction."""
         with self.connect() as connection:
-            connection.cursor().executemany(INSERT, [(channel, text, json.dumps(options)) for text in texts])
+            connection.cursor().executemany(INSERT, [(channel, text, json.dumps(options, ensure_ascii=False)) for text in texts])
 
     def wait_for(self, statement: str, expected: list[Any], patience: float = PATIENCE) -> None:
         with self.connect(autocommit=True) as connection:
@@ -130,13 +130,13 @@ class Node:
     """A server that keeps its ports and its data through a restart."""
 
     def __init__(self, stack: ExitStack, binary: str, config: pathlib.Path, settings: dict[str, str]) -> None:
-        self._stack, self._command = stack, [binary, "--config", str(config)]
+        self._stack, self.command = stack, [binary, "--config", str(config)]
         self.settings = settings | {"WRS_API_PORT": reserve_port(stack)}
         self.url = f"http://127.0.0.1:{self.settings['WRS_API_PORT']}"
         self.start()
 
     def start(self) -> None:
-        self.server = Process(self._stack, self._command, self.settings)
+        self.server = Process(self._stack, self.command, self.settings)
 
     def wait_until_ready(self) -> None:
         self.server.logged("listening on")

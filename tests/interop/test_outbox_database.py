@@ -2,7 +2,9 @@
 
 import pathlib
 import re
+import socket
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 
@@ -169,6 +171,41 @@ def test_a_locked_row_holds_up_only_its_channel_and_repeats_nothing(stack: ExitS
     assert {channel: node.stored(channel) for channel in expected} == expected
     # A history would hide a repetition, but this counter does not.
     node.wait_for_metrics(published_total=1 + sum(map(len, expected.values())))
+    assert not node.events("outbox-unavailable")
+
+
+@pytest.mark.parametrize("encoding", ["SQL_ASCII", "WIN1252"])
+def test_a_row_that_is_no_text_is_refused(stack: ExitStack, binary: str, postgres: Postgres, tmp_path: pathlib.Path, encoding: str) -> None:
+    db = Database(postgres, f"ENCODING '{encoding}' LOCALE 'C' TEMPLATE template0").create_tables(binary)
+    byte = f"convert_from('\\x81', '{encoding}')"
+    db.query(f"INSERT INTO wrs_outbox (channel, data) VALUES ('log:1', {byte}), ({byte}, '')")
+    # The error of this one has an ellipsis, and the row's own letters.
+    db.insert("jobs:1", "", group="Müller und Söhne Maschinenbau GmbH & Co. KG")
+    db.insert("log:1", "Grüße")
+    db.query("INSERT INTO wrs_outbox (channel, data, options, inserted) VALUES ('log:1', 'timeless', '{}', 'infinity')")
+    [node] = Deployment(stack, binary, tmp_path, WRS_OUTBOX=db.url()).nodes
+    db.wait_for("SELECT error IS NOT NULL FROM wrs_outbox", [True] * 3)
+    assert node.stored("log:1") == ["Grüße", "timeless"]
+    assert not node.events("outbox-unavailable")
+
+
+def test_a_silent_first_host_is_passed_over(stack: ExitStack, binary: str, db: Database) -> None:
+    silent = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+    status, output = check(binary, db.url("connect_timeout=1", f"127.0.0.1:{silent.getsockname()[1]},localhost"))
+    assert status == 0, output
+
+
+def test_an_idle_forwarder_is_a_good_guest(stack: ExitStack, binary: str, db: Database, tmp_path: pathlib.Path) -> None:
+    db.query(f"ALTER ROLE {db.role} SET statement_timeout = '100ms'; ALTER ROLE {db.role} SET default_transaction_isolation = 'serializable'")
+    [node] = Deployment(stack, binary, tmp_path, WRS_OUTBOX=db.url()).nodes
+    assert_forwards(db, node)
+    with db.connect(autocommit=True) as connection:
+        starts, end = set(), time.monotonic() + 3
+        while time.monotonic() < end:
+            starts |= set(connection.execute("SELECT query_start FROM pg_stat_activity WHERE usename = %s", [db.role]))
+            assert not connection.execute("SELECT FROM pg_locks WHERE mode = 'SIReadLock'").fetchall()
+            time.sleep(0.01)
+    assert len(starts) <= 18
     assert not node.events("outbox-unavailable")
 
 

@@ -60,7 +60,7 @@ pub(crate) struct Channels {
 
 impl Channels {
     pub(crate) fn obstruct(&mut self, place: Place, obstacle: Obstacle, end: Time) {
-        // Permitted by docs/spec/transactions.md#the-outbox: the time after a lock, and after a channel has been slow.
+        // Permitted by docs/spec/transactions.md#waiting-rows: the time after a lock, and after a channel has been slow.
         let grace = match obstacle {
             Obstacle::Missing | Obstacle::Full => Duration::ZERO,
             Obstacle::Slow(_) => 2 * LEASE,
@@ -118,7 +118,7 @@ impl Channels {
         let (record, resent) = (&mut self.records[index], message["resent"].as_u64());
         assert!(record.committed.is_some(), "row {index} is published, but not committed");
         if record.is_stored {
-            // Permitted by docs/spec/transactions.md#the-outbox: a locked row is repeated with only its key.
+            // Permitted by docs/spec/transactions.md#waiting-rows: a locked row is repeated with only its key.
             assert!(
                 resent.is_some() || self.were_locked.contains(&place.0),
                 "row {index} is repeated as if it were new"
@@ -174,7 +174,7 @@ impl Channels {
             let places = [record.place.clone(), (record.place.0.clone(), None)];
             let free = places.iter().filter_map(|place| self.free_since.get(place)).copied();
             let since = free.fold(committed.max(self.excused_until), Time::max);
-            // Permitted by docs/spec/transactions.md#the-outbox: beyond a limit, the lanes take turns.
+            // Permitted by docs/spec/transactions.md#waiting-rows: beyond a limit, the lanes take turns.
             let limit = if has_too_many_lanes { 10 * WAIT_MAX } else { WAIT_MAX };
             assert!(now <= since + limit, "row {index} has waited since {since:?}: {record:?}");
         }

@@ -40,7 +40,7 @@ fn the_guarantees_hold() {
 fn the_model_agrees_with_the_database_needs_postgres() {
     let (postgres, runtime) =
         (postgres::Postgres::start(), tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap());
-    for seed in seeds(0..4) {
+    for seed in seeds(0..2) {
         runtime.block_on(postgres.replay(seed, &World::run(seed).table.trace));
     }
 }

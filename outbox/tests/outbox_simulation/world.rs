@@ -200,7 +200,7 @@ impl World {
             Happening::Merge(index) if self.rightful["own"] == Time::MAX => {
                 self.servers[index].standing = Some(Standing::parse("merged"));
                 self.rightful.insert("merged".to_owned(), Time::MAX);
-                // Permitted by docs/spec/transactions.md#the-outbox: the table follows a merge after the time of a lease.
+                // Permitted by docs/spec/transactions.md#owners: the table follows a merge after the time of a lease.
                 self.excuse(self.now + TAKEOVER);
                 self.insert(1, true, millis(2_000));
             }
@@ -212,7 +212,7 @@ impl World {
                 (0..40).for_each(|_| self.insert_row(transaction, ("a".to_owned(), None), "closed"));
                 self.insert_row(transaction, ("a".to_owned(), None), "");
                 self.at(self.now, Happening::End(transaction, true));
-                // Permitted by docs/spec/transactions.md#the-outbox: rows with ids that have restarted wait for the next count.
+                // Permitted by docs/spec/transactions.md#waiting-rows: rows with ids that have restarted wait for the next count.
                 self.excuse(self.now + millis(2_000));
             }
             Happening::Check => {

@@ -36,10 +36,13 @@ const OUTBOX_LAG_SECONDS = 60;
 function showOutbox(line) {
   const connected = latest('wrs_outbox_connected');
   const [backlog = 0, waiting = 0, oldest = 0, refused = 0] = ['backlog_rows', 'waiting_rows', 'oldest_seconds', 'refused_rows'].map((name) => latest(`wrs_outbox_${name}`));
+  const [isForeign, isStranded] = [latest('wrs_outbox_foreign'), latest('wrs_outbox_stranded')];
   line.hidden = connected === undefined;
-  line.className = `outbox ${!connected ? 'notice' : refused || oldest > OUTBOX_LAG_SECONDS ? 'notice warn' : 'hint'}`;
+  line.className = `outbox ${!connected ? 'notice' : isForeign || isStranded || refused || oldest > OUTBOX_LAG_SECONDS ? 'notice warn' : 'hint'}`;
   update(line, !connected ? 'Outbox: this node cannot use the database. The event outbox-unavailable in its log has the reason.' : [
-    `Outbox: ${counted(backlog, 'row')} to publish${backlog ? `, the oldest for ${duration(oldest * 1000)}` : ''}.`,
+    isStranded ? 'Outbox: rows wait, and no server forwards them.'
+      : `Outbox: ${counted(backlog, 'row')} to publish${backlog ? `, the oldest for ${duration(oldest * 1000)}` : ''}.`,
+    isForeign && 'This installation does not own the table, and leaves it alone. "wrs outbox adopt" hands it over.',
     waiting && `Waiting for a channel or group: ${exact(waiting)}.`,
     `Refused: ${exact(refused)}.`,
   ].filter(Boolean).join(' '));
