@@ -70,7 +70,8 @@ pub struct Request {
     pub body: Vec<u8>,
     /// The node must publish nothing of it from this time on.
     pub deadline: Time,
-    /// The node responds after this long at the latest, with 503 or 504 for the messages without a result.
+    /// The node responds after this long at the latest, with 503 or 504 for the messages without a result. It starts none in the
+    /// second half of its time.
     pub patience: Duration,
 }
 

@@ -138,7 +138,7 @@ impl Round {
 
     /// A store that confirms nothing for the whole of a slow request counts as unreachable too.
     pub(crate) fn lacks_storage(&self, is_slow: bool) -> bool {
-        self.lacks_storage || is_slow && self.has_uncertain_rows()
+        self.lacks_storage || is_slow && self.published.is_empty() && self.has_uncertain_rows()
     }
 
     pub(crate) fn take_published(&mut self) -> Vec<Row> {
@@ -276,7 +276,12 @@ impl Round {
             (404, Some("no-channel")) | (429 | 500.., _) => {
                 let is_for_group = result.code.as_deref() == Some("group-full") && entry.message.group.is_some();
                 let hold = if is_for_group { Hold::Group } else { Hold::Channel };
-                if entry.row.lane == NEW {
+                let is_late = is_late
+                    && result.status >= 500
+                    && matches!(result.code.as_deref(), None | Some("unavailable" | "not-confirmed"));
+                // A channel that has only had too many rows for one request is no cause for a warning.
+                let is_moving = is_late && self.published.iter().any(|row| row.channel == entry.row.channel);
+                if entry.row.lane == NEW && !is_moving {
                     notes.waiting.add(&entry.row, &result.error());
                 }
                 self.lacks_storage |= result.code.as_deref() == Some("storage-unavailable");
@@ -284,7 +289,7 @@ impl Round {
                 let lacks_room = matches!(result.code.as_deref(), Some("group-full" | "queue-full" | "no-channel"));
                 let is_refused = lacks_room && entry.unknown.is_none();
                 self.note_progress(&entry.row, |progress| {
-                    progress.is_late |= is_late && !lacks_room;
+                    progress.is_late |= is_late;
                     progress.is_refused |= is_refused;
                 });
                 self.refused.extend(is_refused.then(|| (entry.row.lane.clone(), entry.lane(hold))));

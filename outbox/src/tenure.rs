@@ -56,7 +56,7 @@ enum Stage {
     Read(Round),
     /// It can send its next request, once its rows are claimed.
     Ready(Round),
-    /// With the time at which the node gives up.
+    /// With the time from which the node starts no further message.
     Sent(Round, Time),
     Storing,
 }
@@ -369,7 +369,7 @@ impl Tenure {
                     match round.next_request(cx.settings.body_bytes_max, now - slot.start, patience, &mut cx.notes) {
                         Some(body) => {
                             actions.push(Action::Send(stream, Request { body, deadline, patience }));
-                            Stage::Sent(round, deadline.min(now + patience))
+                            Stage::Sent(round, now + patience.min(deadline - now) / 2)
                         }
                         None => {
                             cx.on_published(stream, round.take_published());

@@ -144,8 +144,7 @@ impl Batches {
     /// Starts the next pairs of a batch. Returns the work that this took, beside the cost of a task.
     fn step(&mut self, io: &mut Io, key: Key) -> Option<usize> {
         let batch = self.batches.get_mut(&key)?;
-        // After a freeze, this task can run before the timer that ends the batch.
-        if batch.client().deadline.is_some_and(|deadline| deadline.has_passed(io.cx.now)) {
+        if batch.client().deadline.is_some_and(|deadline| deadline.is_cut_off(io.cx.now)) {
             return None;
         }
         if batch.exceeds_charge() {
@@ -231,10 +230,12 @@ impl Batches {
         Some(batch)
     }
 
-    /// Responds once every pair has its result.
+    /// Responds once every pair has its result, or can no longer start.
     fn respond_if_done(&mut self, io: &mut Io, key: Key) {
-        if self.batches.get(&key).is_some_and(|batch| batch.is_done()) {
-            self.respond(io, key, "", Reason::Unavailable);
+        let Some(batch) = self.batches.get(&key) else { return };
+        let is_cut_off = batch.client().deadline.is_some_and(|deadline| deadline.is_cut_off(io.cx.now));
+        if batch.is_done() || is_cut_off && self.requests.iter().all(|(_, (other, _))| *other != key) {
+            self.respond(io, key, "The batch was not completed in time.", Reason::Unavailable);
         }
     }
 

@@ -8,6 +8,8 @@ use wrs_outbox::{LEASE, Time};
 
 /// How long a row may wait for others.
 const WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long a slow channel may delay a request with other rows.
+const REQUEST_MAX: Duration = Duration::from_millis(400);
 /// A channel cannot tell whether it has had a key before this time.
 const KEY_MEMORY_MS: u64 = 2_000;
 
@@ -54,6 +56,8 @@ pub(crate) struct Channels {
     were_locked: BTreeSet<String>,
     /// Until when a failure of a server or of the database excuses any wait.
     pub(crate) excused_until: Time,
+    /// The end of each short request that a slow channel has delayed.
+    delayed: Vec<Time>,
     /// The rows that were stored after an unknown outcome.
     pub(crate) unknown: u64,
 }
@@ -94,21 +98,22 @@ impl Channels {
                 (Some(status), _) => (*status, ""),
                 (_, Some(Obstacle::Slow(latency))) if latency >= limit => {
                     duration = limit;
-                    ended.insert(channel.clone(), 503);
                     (if coin && self.attempt(now, index, message).0 == 200 { 504 } else { 503 }, "")
                 }
                 (_, obstacle) => {
                     if let Some(Obstacle::Slow(latency)) = obstacle {
                         duration = duration.max(latency);
+                        ended.extend((latency >= limit / 2).then(|| (channel.clone(), 503)));
                     }
                     self.attempt(now, index, message)
                 }
             };
             if status != 200 {
-                ended.entry(channel).or_insert(424);
+                ended.insert(channel, if matches!((status, code), (503 | 504, "")) { 503 } else { 424 });
             }
             results.push(json!({"status": status, "code": Some(code).filter(|code| !code.is_empty())}));
         }
+        self.delayed.extend((!duration.is_zero() && limit <= REQUEST_MAX).then_some(now + duration));
         (duration, 200, json!({"data": results}))
     }
 
@@ -176,6 +181,9 @@ impl Channels {
             let since = free.fold(committed.max(self.excused_until), Time::max);
             // Permitted by docs/spec/transactions.md#waiting-rows: beyond a limit, the lanes take turns.
             let limit = if has_too_many_lanes { 10 * WAIT_MAX } else { WAIT_MAX };
+            // Permitted by docs/spec/transactions.md#waiting-rows: behind a backlog, each further request can meet a slow channel.
+            let delays = self.delayed.iter().filter(|end| **end > since).count() as u32;
+            let limit = limit + REQUEST_MAX * delays.saturating_sub(1);
             assert!(now <= since + limit, "row {index} has waited since {since:?}: {record:?}");
         }
     }

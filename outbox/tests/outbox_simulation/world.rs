@@ -291,7 +291,7 @@ impl World {
                 self.channels.obstruct(("groups".to_owned(), Some(group)), Obstacle::Full, end)
             }
             5 => {
-                let latency = millis([600, 2_000, 60_000][self.below(3) as usize]);
+                let latency = millis([300, 600, 2_000, 60_000][self.below(4) as usize]);
                 self.channels.obstruct(("b".to_owned(), None), Obstacle::Slow(latency), end)
             }
             6 | 7 => {
