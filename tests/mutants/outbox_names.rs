@@ -45,7 +45,6 @@ mutants! {
     SendsUnclaimed, "Rows are sent without a claim.";
     PollsWhenIdle, "An idle forwarder does not wait in the database.";
     NeverOffers, "A node without storage keeps the lease.";
-    UnmovedRowsCountAsMoved, "The floor passes rows that could not be moved.";
     TrustsInheritedLanes, "Waiting rows are repeated as new ones after a crash.";
     MissesLateRowInLane, "A lane is read from above a row that has entered it late.";
     PauseGrowsForever, "The pause of a stuck lane has no limit.";

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wrs_outbox::{LEASE, Time};
+use wrs_outbox::{LEASE, Row, Time};
 
 /// How long a row may wait for others.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -52,10 +52,12 @@ pub(crate) struct Channels {
     free_since: BTreeMap<Place, Time>,
     /// The groups that have refused a row.
     were_full: BTreeSet<Place>,
-    /// The channels that have had a row which could not be marked as sent.
-    were_locked: BTreeSet<String>,
+    /// Until when each channel has had a row that could not be marked.
+    locked_until: BTreeMap<String, Time>,
     /// Until when a failure of a server or of the database excuses any wait.
     pub(crate) excused_until: Time,
+    /// When a holder has last cancelled a request. The next cannot tell which waiting rows that had.
+    pub(crate) cancelled: Time,
     /// The end of each short request that a slow channel has delayed.
     delayed: Vec<Time>,
     /// The rows that were stored after an unknown outcome.
@@ -63,6 +65,11 @@ pub(crate) struct Channels {
 }
 
 impl Channels {
+    /// A row's key ends with its index.
+    pub(crate) fn record(&self, row: &Row) -> &Record {
+        &self.records[row.key[24..].parse::<usize>().unwrap()]
+    }
+
     pub(crate) fn obstruct(&mut self, place: Place, obstacle: Obstacle, end: Time) {
         // Permitted by docs/spec/transactions.md#waiting-rows: the time after a lock, and after a channel has been slow.
         let grace = match obstacle {
@@ -72,7 +79,9 @@ impl Channels {
         };
         let free_since = self.free_since.entry(place.clone()).or_default();
         *free_since = (end + grace).max(*free_since);
-        self.were_locked.extend((obstacle == Obstacle::Locked).then(|| place.0.clone()));
+        if obstacle == Obstacle::Locked {
+            self.locked_until.insert(place.0.clone(), *free_since);
+        }
         self.obstacles.push((place, obstacle, end));
     }
 
@@ -121,18 +130,16 @@ impl Channels {
         let place = self.records[index].place.clone();
         let obstacles = (self.obstacle(now, &(place.0.clone(), None)), self.obstacle(now, &place));
         let (record, resent) = (&mut self.records[index], message["resent"].as_u64());
+        let was_locked = self.locked_until.get(&place.0).is_some_and(|end| *end > record.began);
         assert!(record.committed.is_some(), "row {index} is published, but not committed");
         if record.is_stored {
             // Permitted by docs/spec/transactions.md#waiting-rows: a locked row is repeated with only its key.
-            assert!(
-                resent.is_some() || self.were_locked.contains(&place.0),
-                "row {index} is repeated as if it were new"
-            );
+            assert!(resent.is_some() || was_locked, "row {index} is repeated as if it were new");
             return (200, "");
         }
         if resent.is_some_and(|age| age > KEY_MEMORY_MS) {
-            let was_clear = record.refused.is_some_and(|refused| refused > self.excused_until)
-                && !self.were_locked.contains(&place.0);
+            let was_clear =
+                record.refused.is_some_and(|refused| refused > self.excused_until.max(self.cancelled)) && !was_locked;
             let is_full =
                 matches!(obstacles, (Some(Obstacle::Full | Obstacle::Missing), _) | (_, Some(Obstacle::Full)));
             assert!(is_full || !was_clear, "row {index} was clearly refused, and is in doubt");

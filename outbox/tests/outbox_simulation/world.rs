@@ -321,9 +321,11 @@ impl World {
         }
     }
 
-    /// Hits the holder of the lease, when it next sends a request.
+    /// Hits the holder of the lease during a request. In every other second, that is one whose new rows are stored already.
     fn fail(&mut self) {
-        let Some(index) = self.servers.iter().position(|server| !server.requests.is_empty()) else {
+        let is_stored = |row: &Row| row.lane.is_empty() && self.channels.record(row).is_stored;
+        let is_due = self.now.as_secs().is_multiple_of(2) || self.table.visible().any(|stored| is_stored(&stored.row));
+        let Some(index) = self.servers.iter().position(|server| is_due && !server.requests.is_empty()) else {
             if self.now < BUSY_END {
                 self.at(self.now + LATENCY, Happening::Fail);
             }
@@ -381,8 +383,7 @@ impl World {
             }
         }
         if let Statement::Delete(rows) = &statement {
-            let record = |row: &Row| &self.channels.records[row.key[24..].parse::<usize>().unwrap()];
-            assert!(rows.iter().all(|row| record(row).is_stored), "a row is deleted, but not published");
+            assert!(rows.iter().all(|row| self.channels.record(row).is_stored), "a row is deleted, but not published");
         }
         if self.is_traced {
             eprintln!("{:?} {index} {statement:?}", self.now);
@@ -460,7 +461,14 @@ impl World {
                 assert!(server.requests.insert(stream, self.serial).is_none(), "{stream:?} has two requests");
                 self.local(next, index, Local::Publish(stream, self.serial, request));
             }
-            Action::Cancel(stream) => _ = server.requests.remove(&stream),
+            Action::Cancel(stream) => {
+                server.requests.remove(&stream);
+                self.channels.cancelled = self.now;
+            }
+            // Permitted by docs/spec/transactions.md#owners: a node without storage holds the lease for a while before it offers it.
+            Action::Log(Event::LeaseAcquired) if self.now < server.lacks_storage_until => {
+                self.excuse(self.now + millis(15_000))
+            }
             Action::Report(metrics) => server.metrics = metrics,
             Action::Log(Event::OutcomeUnknown(note)) => self.logged_unknown += note.count,
             Action::Log(Event::Unavailable(why)) => assert_eq!(why, "down", "a row counts as an outage"),
