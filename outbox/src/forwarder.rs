@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use crate::deletions::{Deletions, Source};
-use crate::interface::{Action, Event, Input, LEASE, Metrics, PATIENCE, Settings, Stream, TICK, Time};
+use crate::interface::{Action, Event, Input, LEASE, Metrics, PATIENCE, Stream, TICK, Time};
 use crate::notes::Notes;
 use crate::ownership::{Holder, Standing};
+use crate::settings::Settings;
 use crate::statement::{Failure, Lease, Reply, Statement};
 use crate::tenure::{Context, Tenure};
 

@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::interface::{Settings, Stream, Time};
+use crate::interface::{Stream, Time};
 use crate::round::Progress;
 use crate::row::{Row, WAIT, channel_of};
+use crate::settings::Settings;
 use crate::statement::{LaneRead, READ_BYTES, Statement};
 
 const PAUSE_MIN: Duration = Duration::from_millis(16);

@@ -24,6 +24,7 @@ mod notes;
 mod ownership;
 mod round;
 mod row;
+mod settings;
 pub mod sql;
 mod statement;
 mod tenure;
@@ -31,7 +32,8 @@ mod tenure;
 mod tests;
 
 pub use forwarder::Forwarder;
-pub use interface::{Action, Event, Input, LEASE, Metrics, Note, Request, Settings, Stream, Time};
+pub use interface::{Action, Event, Input, LEASE, Metrics, Note, Request, Stream, Time};
 pub use ownership::{Holder, Standing};
 pub use row::{NEW, REFUSED, Row, WAIT};
+pub use settings::Settings;
 pub use statement::{Counts, Failure, LaneRead, Lease, Move, Reply, Scope, Statement};

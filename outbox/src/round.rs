@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::interface::{Note, Settings};
+use crate::interface::Note;
 use crate::notes::Notes;
 use crate::row::{Guard, Message, NEW, REFUSED, Row, WAIT, too_large};
+use crate::settings::Settings;
 use crate::statement::Move;
 
 const BODY_START: &[u8] = b"{\"messages\":[";

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use crate::interface::Settings;
+use crate::settings::Settings;
 
 /// The lane of the rows that have not been tried yet.
 pub const NEW: &str = "";

@@ -13,12 +13,13 @@ use std::time::Duration;
 
 use crate::deletions::{Deletions, Source};
 use crate::floor::Floor;
-use crate::interface::{Action, LEASE, Metrics, PATIENCE, Request, Settings, Stream, TICK, Time};
+use crate::interface::{Action, LEASE, Metrics, PATIENCE, Request, Stream, TICK, Time};
 use crate::lanes::Lanes;
 use crate::notes::Notes;
 use crate::ownership::Holder;
 use crate::round::{Progress, Round};
 use crate::row::{LOCKED, NEW, REFUSED, Row};
+use crate::settings::Settings;
 use crate::statement::{Failure, LaneRead, Move, READ_BYTES, Reply, Statement, halve};
 
 /// The time between two reads of new rows, unless the first was full. The timer adds up to a millisecond.

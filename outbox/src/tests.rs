@@ -6,10 +6,11 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::floor::Floor;
-use crate::interface::{PATIENCE, Settings};
+use crate::interface::PATIENCE;
 use crate::notes::Notes;
 use crate::round::Round;
 use crate::row::{Guard, Message, REFUSED, Row};
+use crate::settings::Settings;
 use crate::sql::{Tables, literal};
 use crate::statement::Move;
 
