@@ -48,6 +48,8 @@ pub struct Forwarder {
     standing: Option<Standing>,
     /// When the next probe is due. It is `None` while one is in flight.
     probe: Option<Time>,
+    /// When the lease was last read.
+    watched: Time,
     /// The lease may name this process, and has to be released. With whether the claim can go.
     release: Option<bool>,
     /// The name under which this process has last had the lease, and when that ended.
@@ -77,6 +79,7 @@ impl Forwarder {
             logged_objection: None,
             standing: None,
             probe: Some(Time::ZERO),
+            watched: Time::ZERO,
             release: None,
             last_held: None,
             deferring_until: Time::ZERO,
@@ -192,8 +195,8 @@ impl Forwarder {
             self.leave(now, why.to_owned(), actions);
         }
         // A node that is not ready is probed more often than the database should be asked.
-        let is_tick = standing.is_some() || now.subsec_millis() < SOON.subsec_millis();
-        self.probe = Some(now + if standing.is_some() { TICK } else { SOON }).filter(|_| !self.is_stopping);
+        let is_tick = standing.is_some() || now >= self.watched + TICK;
+        self.probe = (!self.is_stopping).then_some(now + if standing.is_some() { TICK } else { SOON });
         self.standing = standing;
         if let Role::Standby(next) = &mut self.role
             && is_tick
@@ -260,6 +263,7 @@ impl Forwarder {
     }
 
     fn on_watched(&mut self, now: Time, lease: Lease, actions: &mut Vec<Action>) {
+        self.watched = now;
         (self.cx.metrics.counts, self.cx.metrics.is_stranded) = (lease.counts, lease.is_stranded);
         if let Some(standing) = self.standing.clone() {
             let (seen, own) = (lease.holder, Holder::new(&standing, &self.cx.settings.process));

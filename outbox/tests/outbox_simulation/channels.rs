@@ -158,7 +158,7 @@ impl Channels {
                 return (200, "");
             }
         };
-        record.refused = Some(now).filter(|_| !record.was_unknown);
+        record.refused = (!record.was_unknown).then_some(now);
         self.were_full.extend((refusal.0 == 429).then_some(place));
         refusal
     }

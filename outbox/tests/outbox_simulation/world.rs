@@ -192,7 +192,7 @@ impl World {
             Happening::End(transaction, commits) => {
                 self.table.change(self.now, Change::End(transaction, commits));
                 let rows = self.channels.records.iter_mut().filter(|record| record.transaction == transaction);
-                rows.for_each(|record| record.committed = Some(self.now).filter(|_| commits));
+                rows.for_each(|record| record.committed = commits.then_some(self.now));
             }
             Happening::Change(change) => self.table.change(self.now, change),
             Happening::Obstruct => self.obstruct(),
