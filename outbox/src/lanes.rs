@@ -8,14 +8,16 @@ use std::time::Duration;
 
 use crate::interface::{Stream, Time};
 use crate::round::Progress;
-use crate::row::{Row, WAIT, channel_of};
+use crate::row::{Row, WAIT, channel_of, is_of_group};
 use crate::settings::Settings;
 use crate::statement::{LaneRead, READ_BYTES, Statement};
 
 const PAUSE_MIN: Duration = Duration::from_millis(16);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// Each full group costs a request, so a round takes only this many lanes of one channel.
+const PAUSE_MAX: Duration = Duration::from_millis(400);
+/// Each full group costs a request, so a round takes only this many of one channel.
 const GROUPS_MAX: usize = 64;
+/// The same while the channel's own lane moves, because all its new rows wait behind that.
+const GROUPS_BESIDE_CHANNEL_MAX: usize = 2;
 /// A lane that moves is read in this many times the rows that have last left it.
 const GROWTH: usize = 4;
 
@@ -133,13 +135,17 @@ impl Lanes {
     /// Takes the lanes for a round. Half of it is for those that have been stuck for long, and half for the others, so that neither kind
     /// can crowd out the other.
     pub(crate) fn take(&mut self, now: Time, stream: Stream, blocked: &BTreeSet<String>) -> Vec<LaneRead> {
+        let moving = self.lanes.iter().filter(|(name, lane)| !is_of_group(name) && lane.pause == PAUSE_MIN);
+        let moving: BTreeSet<String> = moving.map(|(name, _)| channel_of(name).to_owned()).collect();
         let mut due: Vec<_> = self.lanes.iter_mut().filter(|(_, lane)| lane.stream == stream).collect();
         due.retain(|(_, lane)| lane.due.is_some_and(|due| due <= now));
         due.sort_by_key(|(_, lane)| lane.due);
         let (mut taken, mut reads) = (BTreeMap::<(bool, Option<&str>), usize>::new(), Vec::new());
         for (name, lane) in due {
             let (is_old, channel) = (lane.pause == PAUSE_MAX, channel_of(name));
-            let limits = [((is_old, None), self.rows_max.div_ceil(2)), ((is_old, Some(channel)), GROUPS_MAX)];
+            let groups_max = if moving.contains(channel) { GROUPS_BESIDE_CHANNEL_MAX } else { GROUPS_MAX };
+            let of_channel = is_of_group(name).then_some(((is_old, Some(channel)), groups_max));
+            let limits = Vec::from_iter(of_channel.into_iter().chain([((is_old, None), self.rows_max.div_ceil(2))]));
             if blocked.contains(channel) {
                 lane.due = Some(now + PAUSE_MAX);
             } else if limits.iter().all(|(kind, limit)| taken.get(kind).is_none_or(|count| count < limit)) {
@@ -148,9 +154,13 @@ impl Lanes {
                 reads.push(LaneRead { lane: name.clone(), from: lane.from, count: lane.rows });
             }
         }
-        let spare = self.rows_max.saturating_sub(reads.len());
-        let share = 1 + spare / reads.iter().filter(|read| read.count > 1).count().max(1);
-        reads.iter_mut().for_each(|read| read.count = read.count.min(share));
+        // Each lane gets an equal share of the rows that those which want fewer have left.
+        let (mut by_count, mut spare) = (Vec::from_iter(&mut reads), self.rows_max);
+        by_count.sort_by_key(|read| std::cmp::Reverse(read.count));
+        for (larger, read) in by_count.into_iter().enumerate().rev() {
+            read.count = read.count.min(spare / (larger + 1)).max(1);
+            spare = spare.saturating_sub(read.count);
+        }
         let rest = self.lanes.values().filter(|lane| lane.stream == stream).filter_map(|lane| lane.due);
         self.set_due(stream, rest.min().unwrap_or(Time::MAX));
         reads

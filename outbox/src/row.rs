@@ -29,6 +29,10 @@ pub(crate) fn channel_of(lane: &str) -> &str {
     lane.split(' ').nth(1).unwrap_or_default()
 }
 
+pub(crate) fn is_of_group(lane: &str) -> bool {
+    lane.split(' ').nth(2).is_some()
+}
+
 /// A row as it was read. Its ages are by the database's clock.
 #[derive(Clone, PartialEq, Default, Debug)]
 pub struct Row {
