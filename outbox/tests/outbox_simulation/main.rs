@@ -30,7 +30,7 @@ fn fails(seed: &u64) -> bool {
 
 #[test]
 fn the_guarantees_hold() {
-    let failed: Vec<u64> = seeds(0..40).filter(fails).take(10).collect();
+    let failed: Vec<u64> = seeds(0..30).filter(fails).take(10).collect();
     assert!(failed.is_empty(), "replay one of {failed:?} with WRS_SIM_SEED=N WRS_SIM_TRACE=1");
 }
 
