@@ -48,6 +48,8 @@ struct Entry {
     was_missing: bool,
     /// Whether an attempt of this round may have stored it.
     is_uncertain: bool,
+    /// Whether its channel has refused it for lack of room, and so does not have it.
+    is_absent: bool,
     /// The error by which the channel has said that it cannot tell whether it has the row.
     unknown: Option<String>,
     /// Whether it is held only because the round has run out of time.
@@ -100,8 +102,6 @@ pub(crate) struct Round {
     failed: BTreeSet<String>,
     /// The most rows of the next request. It shrinks when rows have to be repeated, so that many failures cause only linear work.
     request_rows: usize,
-    /// The current and the next lane of each row that was refused for lack of room. Its channel has neither it nor the rows behind it.
-    refused: BTreeSet<(String, String)>,
     /// The channels with any failure. Each costs a request, so their rows are left to a later round once this one has run out of time.
     troubled: BTreeSet<String>,
     published: Vec<Row>,
@@ -124,6 +124,7 @@ impl Round {
                     guard,
                     was_missing: false,
                     is_uncertain: false,
+                    is_absent: false,
                     unknown: None,
                     is_deferred: false,
                 }),
@@ -288,12 +289,11 @@ impl Round {
                 self.lacks_storage |= result.code.as_deref() == Some("storage-unavailable");
                 entry.is_uncertain = result.status >= 500 && result.status != 503;
                 let lacks_room = matches!(result.code.as_deref(), Some("group-full" | "queue-full" | "no-channel"));
-                let is_refused = lacks_room && entry.unknown.is_none();
+                entry.is_absent = lacks_room && entry.unknown.is_none();
                 self.note_progress(&entry.row, |progress| {
                     progress.is_late |= is_late;
-                    progress.is_refused |= is_refused;
+                    progress.is_refused |= entry.is_absent;
                 });
-                self.refused.extend(is_refused.then(|| (entry.row.lane.clone(), entry.lane(hold))));
                 self.failed.insert(entry.lane(hold));
                 self.troubled.insert(entry.row.channel.clone());
                 self.held.push((hold, entry));
@@ -310,10 +310,9 @@ impl Round {
         let mut closed = BTreeSet::new();
         for (hold, entry) in held {
             let (of_channel, of_group) = (entry.lane(Hold::Channel), entry.lane(Hold::Group));
-            let is_absent = |lane: &str| self.refused.contains(&(entry.row.lane.clone(), lane.to_owned()));
             let is_uncertain = match entry.row.sent {
                 None => entry.is_uncertain.then_some(true),
-                Some(_) if !entry.is_uncertain && is_absent(&entry.lane(hold)) => Some(false),
+                Some(_) if !entry.is_uncertain && entry.is_absent => Some(false),
                 Some(_) => None,
             };
             let lane = if entry.row.lane == of_group && of_group != of_channel {
