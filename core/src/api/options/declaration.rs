@@ -115,6 +115,8 @@ pub struct Table {
     pub(super) others: Others,
     /// Whether the request cannot be undone. It then also refuses any name that looks like a filter.
     pub(super) is_destructive: bool,
+    /// A switch, and the table that applies instead while that is on.
+    pub(super) switched: Option<(&'static Opt, &'static Table)>,
     /// Whether the response's body is a stream or belongs to another client.
     pub(super) warns_in_headers: bool,
     /// Whether a field with this name and value can come from a response. A client may send back what it has read.
@@ -130,6 +132,7 @@ impl Table {
             elsewhere: (&[], ""),
             others: Others::Strict,
             is_destructive: false,
+            switched: None,
             warns_in_headers: false,
             is_from_response: |_, _| false,
         }

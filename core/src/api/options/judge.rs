@@ -8,7 +8,6 @@ use std::time::Duration;
 use super::declaration::{Advice, Bounds, Kind, Opt, Others, Place, Table};
 use super::reader::{Given, body_text};
 use super::value::{Value, Written};
-use super::{opt, tables};
 use crate::api::problem::{Problem, malformed};
 use crate::api::warnings::Warnings;
 use crate::base::spelling::{MISSPELT_LETTERS_MAX, distance_within};
@@ -89,9 +88,10 @@ impl Table {
         let other = &mut |name: &str, written| judge.note(name, written);
         given.add_query(query, other);
         let read = text.and_then(|text| given.add_body(text, true, other));
-        let has_pause = given.entries.iter().any(|(option, _)| option.id == opt::PAUSE.id);
-        if has_pause && !self.is_destructive && given.get(&opt::PAUSE).is_on().unwrap_or(false) {
-            return tables::PAUSING_RELEASE.check_options(query, body);
+        if let Some((switch, table)) = self.switched
+            && given.get(switch).is_on().unwrap_or(false)
+        {
+            return table.check_options(query, body);
         }
         let mut warnings = judge.finish()?;
         for (option, written) in &given.entries {
@@ -115,7 +115,7 @@ impl Table {
 
     fn check_value(&self, option: &'static Opt, written: Written, warnings: &mut Warnings) -> Result<(), Problem> {
         // An unset variable in a script must not select everything.
-        let is_filter = self.others == Others::Refused && option.id != opt::AUTH.id
+        let is_filter = self.others == Others::Refused && !HARMLESS.contains(&option.name)
             || self.is_destructive && matches!(option.kind, Kind::Group);
         let may_be_null = !self.is_destructive || matches!(option.kind, Kind::Duration(_));
         if is_filter && if written.is_null() { !may_be_null } else { written.text().is_empty() } {

@@ -165,10 +165,11 @@ pub(crate) const EXTEND: Table = Table {
     is_from_response: |name, value| name == "lease" && value.contains('_'),
     ..Table::of(&[(Either, EXTEND_OPTIONS), API_TOKEN])
 };
-pub(crate) const RELEASE: Table =
+const PLAIN_RELEASE: Table =
     Table::of(&[(Either, RELEASE_OPTIONS), API_TOKEN]).hinting(&[OTHER_AT_FIELD, PERHAPS_AT, PERHAPS_DELAY]);
-/// A release that pauses the whole queue, so it must not ignore a `group`.
-pub(super) const PAUSING_RELEASE: Table = RELEASE.destructive();
+/// A release that pauses the whole queue must not ignore a `group`.
+pub(crate) const RELEASE: Table =
+    Table { switched: Some((&opt::PAUSE, &PLAIN_RELEASE.destructive())), ..PLAIN_RELEASE };
 
 /// A command on a worker's WebSocket.
 pub(crate) const COMMAND: Table = Table::of(&[
