@@ -114,10 +114,7 @@ fn a_new_node_learns_that_the_last_client_of_a_formerly_single_node_has_left() {
 #[ignore = "long: scripts/test-long"]
 fn exactly_one_of_an_older_node_and_a_newer_change_is_accepted() {
     let winners = replay::run_in_parallel(&replay::seeds(0..8, 0..40), version_race::run);
-    assert!(
-        winners.len() < 40 || winners.contains(&Winner::Conversion) && winners.contains(&Winner::OlderNode),
-        "{winners:?}"
-    );
+    assert!(winners.len() < 40 || winners.contains(&Winner::Id) && winners.contains(&Winner::OlderNode), "{winners:?}");
 }
 
 #[test]

@@ -6,9 +6,12 @@ use wrs_core::access::Reload;
 use wrs_core::config::Config;
 use wrs_core::host::{Machine, perform};
 use wrs_core::input::Input;
+use wrs_core::unstable::batch::OWN_CLIENT;
 
+use super::clients::WINDOW_PROMPT;
 use super::data_directory::DiskHealth;
 use super::driven::{self, Call};
+use super::flow::ReadSpeed;
 use super::net::End;
 use super::plan::{Aim, Plan, pick};
 use super::state::{Event, SimHost};
@@ -124,6 +127,12 @@ impl Servers for World {
         }
         let ready = std::mem::take(&mut self.readable_clients).into_iter().collect();
         self.state.model.violation.clone().map_or(Ok(ready), Err)
+    }
+
+    fn connect_as_forwarder(&mut self, server: usize) -> Option<usize> {
+        let client = self.connect_from(OWN_CLIENT, server, 0, ReadSpeed::Prompt, WINDOW_PROMPT)?;
+        self.state.recorded.insert(client, Vec::new());
+        Some(client)
     }
 
     fn connect(&mut self, server: usize) -> Option<usize> {

@@ -1,30 +1,30 @@
-//! A race between the join of an older node and the conversion of a channel, whose log entry that node could not read.
+//! A race between the join of an older node and the first id of the installation, whose log entry that node could not read.
 //!
-//! Invariant: exactly one of the two succeeds. The node that proposes the conversion does not know of the new node yet, so only the
+//! Invariant: exactly one of the two succeeds. The node that proposes the id does not know of the new node yet, so only the
 //! leader can enforce that. The window lasts a few network hops, which random timing does not hit. Each seed therefore runs
-//! twice: once to learn when the node joins, and once with the namespace made durable at about that time.
+//! twice: once to learn when the node joins, and once with a forwarder that asks for the id at about that time.
 
 use serde_json::{Value, json};
 
 use super::plan::{Aim, Plan};
 use super::{driven, servers};
 use crate::sim::shared::differential::settings;
-use crate::sim::stage::{Check, Scheduler, Stage, ensure};
+use crate::sim::stage::{Check, Scheduler, Stage, ensure, http_request};
 use crate::sim::{MILLI, Random, SECOND};
 
 /// The initial number of nodes, which is also the slot of the new node.
 const NODES: usize = 3;
 /// How long the new node may take to join.
 const TIMEOUT: u64 = 20 * SECOND;
-/// The most time by which the reload precedes the join.
+/// The most time by which that request precedes the join.
 const LEAD_MAX: u64 = 20 * MILLI;
 
 /// Which of the two changes was committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Winner {
-    /// The channel was converted, and the older node was not admitted.
-    Conversion,
-    /// The older node joined, and the channel stayed in memory.
+    /// The installation got its id, and the older node was not admitted.
+    Id,
+    /// The older node joined, and the installation has no id.
     OlderNode,
 }
 
@@ -41,13 +41,9 @@ pub fn run(seed: u64) -> Result<Winner, String> {
     winner.map_err(|reason| stage.describe_failure(seed, &reason))
 }
 
-fn namespaces(is_durable: bool) -> Value {
-    json!({"room": {"pattern": "pub-sub", "history": true, "timeout": "1d", "durable": is_durable}})
-}
-
 /// Forms a cluster of the newest version, with a further slot for the older node.
 fn form_cluster(seed: u64) -> Check<Stage> {
-    let mut variables = settings::variables_without_quotas(&namespaces(false));
+    let mut variables = settings::variables_without_quotas(&json!({"room": {"pattern": "pub-sub"}}));
     variables.push("WRS_DATA_DIR=data".to_owned());
     let plan = servers::plan_nodes(NODES + 1, &variables, seed)?;
     let plan = Plan { nodes: NODES, aim: Aim { straggler: true, ..Aim::default() }, ..plan };
@@ -83,12 +79,14 @@ async fn measure_join(stage: &Stage) -> Check<u64> {
 async fn race(stage: &Stage, join_time: u64) -> Check<Winner> {
     start_older_node(stage).await?;
     stage.sleep(join_time.saturating_sub(stage.below(LEAD_MAX))).await;
-    for node in 0..NODES {
-        stage.servers().reload(node, &settings::reload(&namespaces(true), false));
-    }
+    let forwarder = stage.servers().connect_as_forwarder(0).ok_or("the node has refused its forwarder")?;
+    stage.servers().send(forwarder, http_request("GET /readyz", "", "", "").into_bytes());
     stage.sleep(TIMEOUT).await;
-    match (request(stage, "GET /channels/room:1").await?["durable"] == true, has_joined(stage).await?) {
-        (true, false) => Ok(Winner::Conversion),
+    let response = stage.servers().receive(forwarder).unwrap_or_default();
+    // The body is the id, and is empty if the installation has none.
+    let has_id = response.starts_with(b"HTTP/1.1 200") && !response.ends_with(b"\r\n\r\n");
+    match (has_id, has_joined(stage).await?) {
+        (true, false) => Ok(Winner::Id),
         // Permitted by docs/cluster.md#rolling-upgrades: new features need all nodes to be upgraded.
         (false, true) => Ok(Winner::OlderNode),
         (both, _) => Err(format!("exactly one change must succeed, but {} did", if both { "both" } else { "neither" })),

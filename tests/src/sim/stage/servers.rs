@@ -60,6 +60,11 @@ pub(crate) trait Servers {
     /// Connects to any shard of a server. Returns `None` if the connection is refused.
     fn connect(&mut self, server: usize) -> Option<usize>;
 
+    /// Like [`Servers::connect`], from the address of the outbox's forwarder.
+    fn connect_as_forwarder(&mut self, _node: usize) -> Option<usize> {
+        panic!("only nodes have an installation's id");
+    }
+
     fn send(&mut self, connection: usize, bytes: Vec<u8>);
 
     /// Takes what has arrived. Returns `None` once the connection has ended, and everything was taken.
