@@ -106,7 +106,15 @@ impl Conversions {
             return self.set_timer(bus);
         }
         let Some(namespace) = self.remaining.last() else { return self.set_timer(bus) };
-        let channels: Vec<_> = catalogue.names(Some(namespace), self.after.as_ref()).take(count).collect();
+        let mut channels: Vec<_> = catalogue.names(Some(namespace), self.after.as_ref()).take(count).collect();
+        // Postponed channels are tried one at a time. Together, their copies would fill the storage and all fail.
+        let postponed = channels.iter().position(|(_, id)| catalogue.is(*id, |channel| channel.is_postponed));
+        if postponed.is_some() && !catalogue.converting().is_empty() {
+            self.paused_until = bus.now + WAIT_INTERVAL;
+            return self.set_timer(bus);
+        }
+        let count = postponed.map_or(count, |index| index + 1);
+        channels.truncate(count);
         self.after = channels.last().filter(|_| channels.len() == count).map(|(name, _)| (*name).clone());
         if self.after.is_none() {
             self.remaining.pop();

@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use wrs_storage::protocol::Refusal;
+
 use super::Parts;
 use super::open::Opener;
 use crate::base::id::ChannelId;
@@ -160,6 +162,8 @@ impl NewChannel {
                 let fields = catalogue.channel(id).map(differences).unwrap_or_default();
                 if fields.is_empty() {
                     Ok(Progress::Done(Defined::Exists(id)))
+                } else if fields.contains(&"durable") && catalogue.is(id, |channel| channel.is_postponed) {
+                    Err(DefineError::NotCreated(CreateError::Store(StorageError::Refused(Refusal::StorageFull))))
                 } else {
                     Err(DefineError::Differs(fields))
                 }

@@ -308,6 +308,7 @@ fn a_room_serves_from_memory_until_the_store_has_room_for_it() {
     assert_eq!(app.manage("GET", &format!("{MESSAGES}?since=all&limit=1"), "")[0]["data"], "old");
     let on_request = call(&mut app, "PATCH", "/channels/room:a", "", r#"{"inherit":true}"#);
     assert_eq!(body(&on_request)["code"], "storage-full");
+    assert_eq!(body(&call(&mut app, "PUT", "/channels/room:a", "", "{}"))["code"], "storage-full");
     app.node.run_for(Duration::from_secs(70));
     app.manage("POST", MESSAGES, "after another attempt");
     app.manage("DELETE", "/channels/filler:a", "");
@@ -317,6 +318,18 @@ fn a_room_serves_from_memory_until_the_store_has_room_for_it() {
         (1, &json!(4))
     );
     assert!((500_000..510_000).contains(&app.metric("wrs_storage_bytes")), "the earlier attempts are deleted");
+}
+
+#[test]
+fn the_rooms_that_fit_are_converted_although_the_others_do_not() {
+    let room = json!({"pattern": "pub-sub", "history": {"bytes": "8MiB", "ttl": "1d"}});
+    let mut app = start(room, &["WRS_DATA_DIR=data", "WRS_MAX_STORAGE=5MiB"]);
+    for number in (0..6).flat_map(|number| [number; 8]) {
+        app.manage("POST", &format!("/channels/room:{number}/messages"), &"x".repeat(250_000));
+    }
+    make_durable(&mut app);
+    app.node.run_for(Duration::from_secs(70));
+    assert_eq!(app.metric(CONVERTED), 3, "two large rooms and the small one");
 }
 
 #[test]
