@@ -590,6 +590,13 @@ impl PartialSettings {
         has_changes && differs && self.timeout_ms.is_none() && can_expire && new.can_be_kept()
     }
 
+    /// Whether it gives a `ttl` beyond the `timeout` that an earlier request has set, and leaves that as it is.
+    pub(crate) fn exceeds_timeout_of(&self, channel: &Channel) -> bool {
+        let ttl_ms = self.history.flatten().and_then(|history| history.ttl_ms);
+        let stays = self.timeout_ms.is_none() && channel.chosen.contains(Chosen::TIMEOUT);
+        stays && channel.timeout_ms.is_some() && ttl_ms > channel.timeout_ms
+    }
+
     /// After [`PartialSettings::update`] has made `new` from `old`: raises a timeout that nobody has set to the `ttl` that is given.
     ///
     /// A timeout counts as set if a request or the channel's `namespace` has it. Not all requests are recorded, so it also does if no

@@ -45,6 +45,10 @@ fn sentence(warning: Warning) -> String {
             "The feed's sources are shared, so it is stored in the engine (WRS_ENGINE), and is only as safe as that. \
              \"durable\" only selects the defaults of \"history\"."
         }
+        Warning::ExpiresBeforeTtl => {
+            "This channel's \"timeout\" is shorter than the \"ttl\", so it expires with its messages when it is unused. Raise its \
+             \"timeout\" too."
+        }
         Warning::WebhookExpires => {
             "This channel expires when it is unused, and its webhooks are deleted with it. Set its \"timeout\" to -1, or put \
              the webhook on a feed."

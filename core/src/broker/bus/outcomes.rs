@@ -24,6 +24,8 @@ pub(crate) enum Warning {
     NotDurable,
     /// The webhook is deleted when its channel expires.
     WebhookExpires,
+    /// The channel has an explicit `timeout` that is shorter than the new `ttl`.
+    ExpiresBeforeTtl,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -162,7 +162,10 @@ pub(in crate::broker) fn check_update(
     }
     let becomes_shared = inherits && channel.name.as_ref().is_some_and(|name| is_in_shared_namespace(namespaces, name));
     let has_own_settings = !inherits || *given != PartialSettings::default();
-    if (channel.shared || becomes_shared) && has_own_settings { Err(Unsupported::OwnSettings) } else { Ok(Vec::new()) }
+    if (channel.shared || becomes_shared) && has_own_settings {
+        return Err(Unsupported::OwnSettings);
+    }
+    Ok(Vec::from_iter((!inherits && given.exceeds_timeout_of(channel)).then_some(Warning::ExpiresBeforeTtl)))
 }
 
 /// Checks that a channel can have scoped tokens. A shared channel cannot, because tokens in one relay's catalogue would not work on the

@@ -128,6 +128,20 @@ fn settings_that_differ_from_the_namespace_keep_a_named_channel_without_its_own_
 }
 
 #[test]
+fn a_ttl_beyond_an_explicit_timeout_gets_a_warning() {
+    let mut app = start_with_short_timeouts();
+    app.manage("PUT", "/channels/room:a", r#"{"timeout":"3s"}"#);
+    for (patch, warns) in [
+        (r#"{"history":{"ttl":"2s"}}"#, false),
+        (r#"{"history":{"ttl":"30d"}}"#, true),
+        (r#"{"history":{"ttl":"31d"},"timeout":"31d"}"#, false),
+    ] {
+        let response = body(&app.request("PATCH", "/channels/room:a", API_TOKEN, "", patch));
+        assert_eq!(response["warnings"].to_string().contains("is shorter than"), warns, "{response}");
+    }
+}
+
+#[test]
 fn a_kept_room_leaves_its_users_quota_once_it_has_been_idle_for_its_timeout() {
     on_stores(
         &[Store::Memory, Store::Disk],
