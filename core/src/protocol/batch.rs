@@ -323,6 +323,12 @@ impl Adapter for Batches {
         if batch.end_delay() {
             io.set_deadline(batch.client().conn, batch.timeout(io.cx.now));
             self.begin(io, key);
+        } else if let Some(end) = batch.client().deadline.and_then(|deadline| deadline.extended(io.cx.now))
+            && self.requests.iter().any(|(_, (owner, purpose))| {
+                *owner == key && matches!(purpose, Purpose::Receipt(append) if append.has_followers())
+            })
+        {
+            io.set_deadline(batch.client().conn, end);
         } else if self.waiting.contains(&key) {
             io.limit_reached(Limit::ClientMemory);
             self.respond(

@@ -124,6 +124,8 @@ pub struct Node {
     storage_inputs: Vec<protocol::Input>,
     /// Whether the store of durable channels is stalled, as if its disk were hanging.
     pub holds_storage: bool,
+    /// Whether the result of the next write sets `holds_storage`.
+    pub holds_storage_after_write: bool,
     now: Time,
     /// The wall clock at [`Time::ZERO`].
     started: Duration,
@@ -194,6 +196,7 @@ impl Node {
             partition: Partition::new(MemoryDisk::default(), 7),
             storage_inputs: Vec::new(),
             holds_storage: false,
+            holds_storage_after_write: false,
             now: Time::ZERO,
             started: Duration::from_secs(START) + identity.started,
             lines: Vec::new(),
@@ -599,12 +602,18 @@ impl Node {
     fn step_storage(&mut self) -> bool {
         let now = self.now.since(Time::ZERO).as_millis() as u64;
         let is_due = !self.storage_inputs.is_empty() || self.partition.deadline().is_some_and(|at| at <= now);
-        if is_due && !self.holds_storage {
+        let runs = is_due && !self.holds_storage;
+        if runs {
             self.partition.step(now, self.storage_inputs.drain(..), &mut |output| {
+                if let protocol::Output::Responses { responses, .. } = &output
+                    && responses.iter().any(|response| matches!(response, protocol::Response::Written { .. }))
+                {
+                    self.holds_storage |= std::mem::take(&mut self.holds_storage_after_write);
+                }
                 let (shard, message) = address_storage_output(&output);
                 self.shards.forward(shard.0.into(), shard, message);
             });
         }
-        is_due && !self.holds_storage
+        runs
     }
 }

@@ -63,6 +63,12 @@ pub(super) struct Append {
     has_group: bool,
 }
 
+impl Append {
+    pub(super) fn has_followers(&self) -> bool {
+        !self.followers.is_empty()
+    }
+}
+
 /// What a started pair waits for. The broker's notification carries the same `Tag`.
 pub(super) enum Awaited {
     Receipt(Tag, Append),

@@ -60,6 +60,24 @@ fn nothing_is_published_after_the_deadline() {
 }
 
 #[test]
+fn an_append_of_several_messages_outlasts_the_patience_and_a_single_message_does_not() {
+    for (stalls_at_once, expected) in [(true, [504, 503, 503]), (false, [200; 3])] {
+        let mut app = start();
+        publish(&mut app, &[message("jobs:a", "creation")]);
+        let text = json!({"messages": ["1", "2", "3"].map(|data| message("jobs:a", data))}).to_string();
+        let header = format!("{DEADLINE_HEADER}: {} 400000000\r\n", u64::MAX);
+        let conn = app.node.open(OWN_CLIENT, false);
+        (app.node.holds_storage, app.node.holds_storage_after_write) = (stalls_at_once, !stalls_at_once);
+        app.node.write(conn, request_text("POST", "/messages", API_TOKEN, &header, &text).as_bytes());
+        app.node.run_for(std::time::Duration::from_secs(2));
+        app.node.holds_storage = false;
+        app.wait(STEP);
+        let response = body(&app.node.response(conn).unwrap());
+        assert_eq!(statuses(response["data"].as_array().unwrap()), expected);
+    }
+}
+
+#[test]
 fn any_failure_ends_its_channel_and_no_other() {
     let mut app = start();
     let delayed = json!({"channels": ["log:a"], "data": "x", "delay": "1s"});
