@@ -353,13 +353,15 @@ impl<C: Connection> Session<C> {
         Ok(Reply::Acquired(Self::duration(&taken, 0)))
     }
 
-    /// Each look has a snapshot of its own, so it sees what has been committed meanwhile.
+    /// Each look has a snapshot of its own, so it sees what has been committed meanwhile. Its block is rolled back, which releases its lock
+    /// on the table. Otherwise a vacuum could hardly ever shrink that.
     async fn wait(&self, scope: &Scope, duration: Duration) -> Result<bool, Failure> {
         let look = format!("SELECT FROM {} WHERE {} LIMIT 1", self.tables.rows, is_in(scope));
         let wait = format!(
-            "DECLARE rest float8; looked timestamptz; BEGIN LOOP
+            "DECLARE rest float8; looked timestamptz; has_row bool; BEGIN LOOP
                  looked := clock_timestamp();
-                 EXIT WHEN EXISTS ({look});
+                 BEGIN has_row := EXISTS ({look}); RAISE SQLSTATE 'WRS00'; EXCEPTION WHEN SQLSTATE 'WRS00' THEN END;
+                 EXIT WHEN has_row;
                  rest := {} - date_part('epoch', clock_timestamp() - statement_timestamp());
                  EXIT WHEN rest <= 0;
                  PERFORM pg_sleep(least(rest, greatest({WAIT_STEP}, 10 * date_part('epoch', clock_timestamp() - looked))));

@@ -36,6 +36,8 @@ const REST_MAX: Duration = Duration::from_millis(100);
 /// A survey is followed by a pause of this many times its length, so that its cost does not depend on the backlog.
 const SURVEY_FACTOR: u32 = 30;
 const SURVEY_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// How often the lanes are listed while rows wait. That finds waiting rows which were copied from another table.
+const LISTING_INTERVAL: Duration = Duration::from_secs(10);
 /// A node that cannot reach its storage offers the lease to the others, once it has held it for this long.
 const OFFER_AFTER: Duration = Duration::from_secs(10);
 /// How long an offer lasts after the last such failure. A slow request and the retry before it fit into this.
@@ -99,6 +101,8 @@ pub(crate) struct Tenure {
     is_idle: bool,
     tick: Time,
     survey: Time,
+    /// When the lanes are listed again.
+    listing: Time,
     slots: BTreeMap<Stream, Slot>,
     /// Who has last used the connection.
     turn: usize,
@@ -120,6 +124,7 @@ impl Tenure {
             is_idle: false,
             tick: now + TICK,
             survey: now + TICK,
+            listing: now + LISTING_INTERVAL,
             slots: Stream::ALL.map(|stream| (stream, Slot::default())).into(),
             turn: 0,
         }
@@ -254,7 +259,8 @@ impl Tenure {
                 cx.metrics.counts = counts;
                 self.floor.on_lowest(lowest.unwrap_or(i64::MAX));
                 self.survey = start + ((now - start) * SURVEY_FACTOR).min(SURVEY_PAUSE_MAX);
-                if counts.waiting > 0 && !self.lanes.may_have_rows() {
+                if counts.waiting > 0 && (!self.lanes.may_have_rows() || now >= self.listing) {
+                    self.listing = now + LISTING_INTERVAL;
                     self.lanes.list();
                 }
             }
