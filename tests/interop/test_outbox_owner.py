@@ -66,6 +66,8 @@ def test_a_stranger_leaves_the_table_alone_until_it_adopts_it(stack: ExitStack, 
     db.wait_until_empty()
     assert production.stored("log:waits") == ["for its owner"]
 
+    bare = subprocess.run([binary, "outbox", "adopt"], env={"WRS_OUTBOX": "postgresql://wrs@127.0.0.1:1/app"}, capture_output=True, text=True, check=False)
+    assert bare.returncode != 0 and "--config" in bare.stderr, bare.stderr
     status, output = run(staging, "outbox", "adopt")
     assert status == 0 and "stops forwarding" in output, output
     production.wait_for_metrics(foreign=1, forwarding=0)

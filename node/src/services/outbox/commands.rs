@@ -58,14 +58,18 @@ pub(crate) fn run(command: &OutboxCommand, config: &Config, options: &Options) -
         return Ok(tables.schema());
     }
     let (server, _) = read_settings(options)?.ok_or("WRS_OUTBOX is not set; pass the server's file with --config")?;
+    // The server's settings were probably not passed, and clearing the owner would let any other server take the table.
+    if config.data_dir.is_none() && options.engine().is_none() {
+        return Err("there is neither a data directory nor an engine; pass the server's --config, and its --data-dir if it has that flag".to_owned());
+    }
     let standing = standing(config, options)?.ok_or(
         "the data directory has no id yet; start its node with WRS_OUTBOX, and upgrade all nodes of its cluster",
     )?;
     let adopt = async { database::open(&server, &tables, 0).await?.adopt(&standing).await };
     let previous = runtime().map_err(|error| error.to_string())?.block_on(adopt)?;
-    let now = match standing.id() {
-        "" => "has no owner, because this server is a relay or has no data directory".to_owned(),
-        id => format!("belongs to this installation ({id})"),
+    let now = match (standing.id(), &config.data_dir) {
+        ("", _) | (_, None) => "has no owner, because this server is a relay".to_owned(),
+        (id, Some(path)) => format!("belongs to the installation {id}, whose data directory is {}", path.display()),
     };
     let before = match previous.owner() {
         owner if owner.is_empty() || owner == standing.id() => String::new(),

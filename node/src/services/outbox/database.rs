@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use tokio_postgres::config::Host;
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 use wrs_outbox::Failure;
 use wrs_outbox::sql::{self, Connection, Session, TIMEOUT, Tables};
@@ -42,6 +43,13 @@ impl Drop for Database {
     }
 }
 
+/// The driver tries each address of a name in turn. It also reports a name that has none.
+async fn count_addresses(config: &tokio_postgres::Config) -> u32 {
+    let ([Host::Tcp(name)], []) = (config.get_hosts(), config.get_hostaddrs()) else { return 1 };
+    let count = tokio::net::lookup_host((name.as_str(), 0)).await.map_or(1, Iterator::count);
+    u32::try_from(count).unwrap_or(u32::MAX).max(1)
+}
+
 /// Connects to the first host that responds, and tries the tables. Each host has its own time limit, because the driver's covers only the
 /// handshake of TCP.
 pub(super) async fn open(
@@ -51,7 +59,8 @@ pub(super) async fn open(
 ) -> Result<Session<Database>, Failure> {
     let mut failure = Failure::Outage("the URL has no host".to_owned());
     for config in one_per_host(&server.config) {
-        let limit = config.get_connect_timeout().copied().unwrap_or(TIMEOUT);
+        let per_address = config.get_connect_timeout().copied().unwrap_or(TIMEOUT);
+        let limit = per_address.saturating_mul(timeout(per_address, count_addresses(&config)).await.unwrap_or(1));
         match within(limit, config.connect(server.tls.clone())).await {
             Ok((client, connection)) => {
                 let database = Database { client, connection: tokio::spawn(connection) };
