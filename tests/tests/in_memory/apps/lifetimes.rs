@@ -130,13 +130,13 @@ fn settings_that_differ_from_the_namespace_keep_a_named_channel_without_its_own_
 #[test]
 fn a_ttl_beyond_an_explicit_timeout_gets_a_warning() {
     let mut app = start_with_short_timeouts();
-    app.manage("PUT", "/channels/room:a", r#"{"timeout":"3s"}"#);
+    app.manage("PUT", "/channels/room:put", r#"{"timeout":"3s"}"#);
     for (patch, warns) in [
         (r#"{"history":{"ttl":"2s"}}"#, false),
         (r#"{"history":{"ttl":"30d"}}"#, true),
         (r#"{"history":{"ttl":"31d"},"timeout":"31d"}"#, false),
     ] {
-        let response = body(&app.request("PATCH", "/channels/room:a", API_TOKEN, "", patch));
+        let response = body(&app.request("PATCH", "/channels/room:put", API_TOKEN, "", patch));
         assert_eq!(response["warnings"].to_string().contains("is shorter than"), warns, "{response}");
     }
 }

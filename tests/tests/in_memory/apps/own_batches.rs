@@ -64,7 +64,8 @@ fn an_append_of_several_messages_outlasts_the_patience_and_a_single_message_does
     for (stalls_at_once, expected) in [(true, [504, 503, 503]), (false, [200; 3])] {
         let mut app = start();
         publish(&mut app, &[message("jobs:a", "creation")]);
-        let text = json!({"messages": ["1", "2", "3"].map(|data| message("jobs:a", data))}).to_string();
+        let messages = ["1", "2", "3"].map(|data| message("jobs:a", data));
+        let text = json!({ "messages": messages }).to_string();
         let header = format!("{DEADLINE_HEADER}: {} 400000000\r\n", u64::MAX);
         let conn = app.node.open(OWN_CLIENT, false);
         (app.node.holds_storage, app.node.holds_storage_after_write) = (stalls_at_once, !stalls_at_once);
