@@ -197,8 +197,9 @@ impl Lanes {
             lane.rows = (GROWTH * left).max(1);
         }
         lane.doubts = if is_refused { 0 } else { lane.doubts.saturating_sub(left) };
-        // A slow lane returns after each attempt, so that it waits for other slow ones only while it is slow itself.
-        lane.stream = if is_late && lane.stream == Stream::Retry { Stream::Slow } else { Stream::Retry };
+        // A slow lane returns after an attempt, so that it waits for other slow ones only while it is slow itself. One that has moved
+        // stays, because a slow store would first have to finish the append that the quick retry abandons.
+        lane.stream = if is_late && (lane.stream == Stream::Retry || left > 0) { Stream::Slow } else { Stream::Retry };
         let due = match (is_stuck && lane.stream == Stream::Retry, left) {
             (true, _) => now + lane.pause,
             (false, 0) => start,
