@@ -547,11 +547,11 @@ fn the_released_version_says_that_newer_data_is_newer_needs_released() {
         restore(runtime, &file, &restored, &[]).unwrap();
 
         let error = restore(&released, &file, &refused, &[]).unwrap_err();
-        assert!(error.contains("the backup needs wrs"), "{error}");
+        assert!(error.contains("the backup needs a newer version of wrs"), "{error}");
         for directory in [data, restored] {
             let (code, _, error) =
                 exit_of(released, &["--data-dir", text(&directory), "--port", "0", "--node-port", "0"]);
-            assert!(code != Some(0) && error.contains("run the version of wrs that wrote it"), "{error}");
+            assert!(code != Some(0) && error.contains("the data directory needs a newer version of wrs"), "{error}");
             let server = ready(start_on(runtime, &directory));
             assert_eq!(server.get(&format!("/channels/room:a?auth={API_TOKEN}")).json()["data"]["clientLimit"], 5);
         }
