@@ -136,7 +136,7 @@ describe('test client on every transport', { skip: withoutChromium }, () => {
     const page = await open(t, `/client?auth=${API_TOKEN}`);
     for (const pattern of ['push-pull', 'fan-in-out', 'req-repl']) {
       await create(page, pattern, ['socket', 'socket', 'polls']);
-      assert.match((await words(page, 'C', 'info')).at(-1), /misses what is sent between two polls/);
+      await eventually(async () => /misses what is sent between two polls/.test((await words(page, 'C', 'info')).at(-1)), true);
       await sendTen(page);
       await eventually(async () => (await words(page, 'C')).length > 0, true);
       if (pattern !== 'push-pull') await eventually(async () => (await bodies(page, 'A')).some((body) => body.startsWith('from C')), true);
