@@ -1,4 +1,4 @@
-//! What a forwarder is told about its node when it starts.
+//! The forwarder's settings, which its node passes at the start.
 
 /// The limits of a forwarder, and the node's rules for options.
 #[derive(Clone, Debug)]

@@ -80,7 +80,7 @@ impl MarkerWait {
         self.is_marked = true;
     }
 
-    /// Releases the sources if the wait is over. Otherwise returns its deadline, if a batch waits.
+    /// Releases the sources once the marker is stored or the wait has timed out. Otherwise returns the deadline, if a batch waits.
     pub(super) fn step(&mut self, bus: &mut Bus, store: &mut HistoryStore, feed: FeedKey, name: &str) -> Option<Time> {
         if !self.is_marked {
             if !store.awaits_marker(feed) {
