@@ -46,7 +46,8 @@ pub enum Input {
     Stop,
 }
 
-/// A `POST /messages`. The node publishes nothing of a channel after its first failure, and gives those messages 424.
+/// A `POST /messages`. The node publishes nothing of a channel after its first failure, and gives those messages 424. A full group
+/// ends only itself.
 #[derive(Debug)]
 pub struct Request {
     /// The JSON text.

@@ -14,7 +14,7 @@ use crate::statement::{LaneRead, READ_BYTES, Statement};
 
 const PAUSE_MIN: Duration = Duration::from_millis(16);
 const PAUSE_MAX: Duration = Duration::from_millis(400);
-/// Each full group costs a request, so a round takes only this many of one channel.
+/// Each group can cost a write of the store, so a round takes only this many of one channel.
 const GROUPS_MAX: usize = 64;
 /// The same while the channel's own lane moves, because all its new rows wait behind that.
 const GROUPS_BESIDE_CHANNEL_MAX: usize = 2;

@@ -1,7 +1,7 @@
 //! One *round*: the requests for some rows that were read together, and what becomes of each row.
 //!
-//! The node publishes nothing of a channel after the channel's first failure in a request, and gives those messages 424. The next request
-//! repeats them, unless they have to wait behind the failure.
+//! The node publishes nothing of a channel after the channel's first failure in a request, and gives those messages 424. A full group ends
+//! only itself. The next request repeats them, unless they have to wait behind the failure.
 //!
 //! Invariant: the rows in the lanes of a channel's groups precede those in the channel's own lane, and these precede its new rows.
 
@@ -102,7 +102,7 @@ pub(crate) struct Round {
     failed: BTreeSet<String>,
     /// The most rows of the next request. It shrinks when rows have to be repeated, so that many failures cause only linear work.
     request_rows: usize,
-    /// The channels with any failure. Each costs a request, so their rows are left to a later round once this one has run out of time.
+    /// The channels with any failure. Each can cost a request, so their rows are left to a later round once this one has run out of time.
     troubled: BTreeSet<String>,
     published: Vec<Row>,
     moves: Vec<Move>,

@@ -189,6 +189,14 @@ def test_a_row_that_is_no_text_is_refused(stack: ExitStack, binary: str, postgre
     assert not node.events("outbox-unavailable")
 
 
+def test_waiting_rows_that_are_copied_into_the_table_are_published(stack: ExitStack, binary: str, db: Database, tmp_path: pathlib.Path) -> None:
+    [node] = Deployment(stack, binary, tmp_path, WRS_OUTBOX=db.url()).nodes
+    assert_forwards(db, node)
+    db.query("INSERT INTO wrs_outbox (channel, data, lane) VALUES ('log:copied', 'copied', 'wait log:copied')")
+    db.wait_until_empty()
+    assert node.stored("log:copied") == ["copied"]
+
+
 def test_a_silent_first_host_is_passed_over(stack: ExitStack, binary: str, db: Database) -> None:
     silent = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
     status, output = check(binary, db.url("connect_timeout=1", f"127.0.0.1:{silent.getsockname()[1]},localhost"))

@@ -263,7 +263,10 @@ impl Problem {
             StorageError::Refused(Refusal::Foreign | Refusal::NoGroup) => StatusCode::BAD_REQUEST,
             StorageError::Refused(Refusal::ScheduleName) => StatusCode::FORBIDDEN,
             StorageError::Refused(
-                Refusal::TaskGroupFull | Refusal::TooManySchedules | Refusal::TooManyPausedGroups,
+                Refusal::TaskGroupFull
+                | Refusal::TaskGroupsFull { .. }
+                | Refusal::TooManySchedules
+                | Refusal::TooManyPausedGroups,
             ) => StatusCode::TOO_MANY_REQUESTS,
             StorageError::Refused(Refusal::NotDead | Refusal::NoTask) => StatusCode::NOT_FOUND,
             StorageError::Refused(

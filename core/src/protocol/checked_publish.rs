@@ -19,6 +19,7 @@ use crate::auth::grant::Grant;
 use crate::auth::identity::Identity;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::ConnId;
+use crate::base::time::Time;
 use crate::broker::bus::interface::AdapterId;
 use crate::broker::clients::publishes::Publisher;
 use crate::broker::router::{BatchOptions, NewMessage, Sender};
@@ -35,6 +36,8 @@ pub(super) struct Publish<'m, M = Once<(Kind, &'m [u8])>> {
     pub(super) wants_strict_keys: bool,
     /// Whether it was part of a batch that the store has refused. See [`super::joining`].
     pub(super) is_repeated: bool,
+    /// See [`BatchOptions::deadline`].
+    pub(super) deadline: Option<Time>,
 }
 
 /// The channel on which a client is authorized to publish.
@@ -70,13 +73,19 @@ impl<'m> Publish<'m> {
     #[inline]
     pub(super) fn of_json(message: &'m JsonMessage, wants_strict_keys: bool) -> Self {
         let messages = once((message.kind, &message.payload[..]));
-        Publish { messages, options: &message.options, wants_strict_keys, is_repeated: false }
+        Publish { messages, options: &message.options, wants_strict_keys, is_repeated: false, deadline: None }
     }
 
     #[inline]
     pub(super) fn of_post(post: &'m PostedPublish) -> Publish<'m, impl Iterator<Item = (Kind, &'m [u8])> + Clone> {
         let PostedPublish { posted, options, wants_strict_keys } = post;
-        Publish { messages: posted.messages(), options, wants_strict_keys: *wants_strict_keys, is_repeated: false }
+        Publish {
+            messages: posted.messages(),
+            options,
+            wants_strict_keys: *wants_strict_keys,
+            is_repeated: false,
+            deadline: None,
+        }
     }
 }
 
@@ -109,7 +118,8 @@ impl<'m, M: Iterator<Item = (Kind, &'m [u8])> + Clone> Publish<'m, M> {
         via: Via,
         joined: impl Iterator<Item = &'m JsonMessage> + Clone,
     ) -> bool {
-        let Publish { messages, options: MessageOptions { meta, key, task }, wants_strict_keys, is_repeated } = self;
+        let Publish { messages, options: MessageOptions { meta, key, task }, wants_strict_keys, is_repeated, deadline } =
+            self;
         let (grant, identity) = (&publisher.grant, publisher.grant.identity());
         let later_keys = joined.clone().filter_map(|next| Some(next.options.key?.name));
         let keys = StoredKeys::of_batch(io, grant, *key, later_keys, wants_strict_keys);
@@ -124,7 +134,7 @@ impl<'m, M: Iterator<Item = (Kind, &'m [u8])> + Clone> Publish<'m, M> {
         };
 
         let is_receipt_first = matches!(via, Via::Request { is_receipt_first: true });
-        let options = BatchOptions { tasks, is_receipt_first, is_repeated, ..keys.options() };
+        let options = BatchOptions { tasks, is_receipt_first, is_repeated, deadline, ..keys.options() };
         let meta = published_meta(meta, identity);
         let messages = messages.map(move |(kind, payload)| NewMessage { kind, payload, meta });
         let messages = messages.chain(joined.map(move |next| new_message(next, identity)));

@@ -143,7 +143,15 @@ impl Check {
             (BytesMut::new(), Publisher { shard: ShardAddr { session: 0, shard: 0 }, serial: 0 });
         frame::encode(&mut frames, OpCode::Text, b"wrs check");
         let (history, frames) = (self.history.clone(), frames.freeze());
-        Content::Append(Append { history, number, publisher, key: Some(number.into()), frames, account: None })
+        Content::Append(Append {
+            history,
+            number,
+            publisher,
+            key: Some(number.into()),
+            frames,
+            account: None,
+            deadline: None,
+        })
     }
 
     fn failure(&self, link: &Link) -> String {

@@ -384,7 +384,7 @@ impl Link {
         let Some(primary) = self.enter(now, id) else { return };
         let Context { topology, reports, .. } = &mut self.cx;
         if let Some(address) = primary {
-            let replies = topology.primary(address).map(|primary| primary.on_replies(replies, reports));
+            let replies = topology.primary(address).map(|primary| primary.on_replies(now, replies, reports));
             self.end_calls(address, &replies.unwrap_or_default());
         } else if topology.on_located(now, replies.first().unwrap_or(&Reply::Other), reports) {
             self.cx.scripts.layout().set_cluster(self.cx.topology.is_cluster());

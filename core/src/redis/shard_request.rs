@@ -12,6 +12,7 @@ use crate::auth::account::Account;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeSession, ShardId};
 use crate::base::name::ChannelName;
+use crate::base::time::Time;
 use crate::model::channel::Retention;
 use crate::model::definition::Edit;
 use crate::model::feed::FeedKey;
@@ -42,6 +43,8 @@ pub(crate) struct Append {
     pub(crate) frames: Bytes,
     /// Whose share of the engine's memory it uses. `None` for the API token and for feeds.
     pub(crate) account: Option<Account>,
+    /// From this time on, the engine refuses it.
+    pub(crate) deadline: Option<Time>,
 }
 
 #[derive(Debug)]

@@ -100,11 +100,13 @@ impl Channels {
             return (Duration::ZERO, 400, json!({"code": "malformed"}));
         }
         let (mut ended, mut duration, mut results) = (BTreeMap::new(), Duration::ZERO, Vec::new());
+        let mut full = BTreeSet::new();
         for message in messages {
             let index: usize = message["data"].as_str().unwrap().split(' ').next().unwrap().parse().unwrap();
             let channel = self.records[index].place.0.clone();
             let (status, code) = match (ended.get(&channel), self.obstacle(now, &(channel.clone(), None))) {
                 (Some(status), _) => (*status, ""),
+                _ if full.contains(&self.records[index].place) => (424, ""),
                 (_, Some(Obstacle::Slow(latency))) if latency >= limit => {
                     duration = limit;
                     (if coin && self.attempt(now, index, message).0 == 200 { 504 } else { 503 }, "")
@@ -117,7 +119,9 @@ impl Channels {
                     self.attempt(now, index, message)
                 }
             };
-            if status != 200 {
+            if status == 429 || full.contains(&self.records[index].place) {
+                full.insert(self.records[index].place.clone());
+            } else if status != 200 {
                 ended.insert(channel, if matches!((status, code), (503 | 504, "")) { 503 } else { 424 });
             }
             results.push(json!({"status": status, "code": Some(code).filter(|code| !code.is_empty())}));

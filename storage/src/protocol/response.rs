@@ -483,6 +483,12 @@ pub enum Refusal {
     TooManyPausedGroups,
     /// The task of `Operation::PostponeGroup` takes the turns of no group.
     NoGroup,
+    /// From storage format 9 on, it replaces `TaskGroupFull` if the append has several tasks. The first `leading` of them have full groups
+    /// if `are_full` is set, and otherwise room in their groups. The opposite is true of the next, unless `leading` is at its maximum.
+    TaskGroupsFull {
+        leading: u16,
+        are_full: bool,
+    },
 }
 
 /// Consecutive messages that were published together.

@@ -9,6 +9,7 @@ use super::NumberedBatch;
 use crate::auth::account::Account;
 use crate::base::cursor::Since;
 use crate::base::id::ChannelId;
+use crate::base::time::Time;
 use crate::model::task_options::TaskOptions;
 use crate::peer_message::{Ticket, Wanted};
 
@@ -21,12 +22,14 @@ pub(crate) struct Author {
     pub(in crate::broker) is_restricted: bool,
 }
 
-/// What a work queue needs to know about a batch.
+/// What a store needs to know about a batch, apart from its frames.
 #[derive(Debug, Default)]
 pub(in crate::broker) struct BatchTasks {
     pub(in crate::broker) author: Author,
     /// Empty if no task has options. Otherwise it has one entry for all tasks, or one for each.
     pub(in crate::broker) options: SmallVec<Option<Arc<TaskOptions>>, 1>,
+    /// From this time on, an engine refuses the batch.
+    pub(in crate::broker) deadline: Option<Time>,
 }
 
 impl BatchTasks {

@@ -10,6 +10,7 @@ use wrs_storage::protocol::StrictKeys;
 use super::{Router, Sender};
 use crate::base::cursor::Cursor;
 use crate::base::id::{ChannelId, ClientId, ConnId};
+use crate::base::time::Time;
 use crate::broker::history::Batch;
 use crate::broker::history::NumberedBatch;
 use crate::broker::history::request::{Author, BatchTasks, StoreRequest};
@@ -41,6 +42,8 @@ pub(crate) struct BatchOptions<'a> {
     pub(crate) is_receipt_first: bool,
     /// Whether the metrics have counted the messages already, in a batch that the store has refused.
     pub(crate) is_repeated: bool,
+    /// From this time on, an engine refuses the batch. A relay that has been frozen can still pass it on long after its last check.
+    pub(crate) deadline: Option<Time>,
     /// The size of the messages' frames, or 0 if it is not known.
     pub(crate) frames_len: usize,
 }
@@ -70,7 +73,8 @@ impl BatchOptions<'_> {
     #[inline]
     fn for_tasks(&self) -> BatchTasks {
         let has_options = self.tasks.iter().any(Option::is_some);
-        BatchTasks { author: self.author, options: if has_options { self.tasks.into() } else { SmallVec::new() } }
+        let options = if has_options { self.tasks.into() } else { SmallVec::new() };
+        BatchTasks { author: self.author, options, deadline: self.deadline }
     }
 }
 

@@ -193,7 +193,7 @@ impl HistoryStore {
             }
             Kind::Disk if self.held.contains_key(&batch.channel) => self.hold(batch),
             Kind::Disk => self.disk.append(bus, batch, tasks),
-            Kind::Redis => self.redis.append(bus, batch),
+            Kind::Redis => self.redis.append(bus, batch, tasks.deadline),
         }
     }
 

@@ -15,6 +15,7 @@ use crate::codec::http::RequestHead;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Deadline {
     /// The end of the forwarder's lease. Another node may publish the same rows afterwards.
+    lease_end: Time,
     end: Time,
     /// How long the batch may take once the rate limit lets it start.
     patience: Duration,
@@ -26,8 +27,12 @@ impl Deadline {
     pub(super) fn read(head: &RequestHead) -> Option<Self> {
         let text = head.headers.text(DEADLINE_HEADER)?;
         let (end, patience) = text.split_once(' ')?;
-        let (end, patience) = (end.parse().ok()?, patience.parse().ok()?);
-        Some(Deadline { end: Time::from_nanos(end), patience: Duration::from_nanos(patience), cutoff: None })
+        let (end, patience) = (Time::from_nanos(end.parse().ok()?), Duration::from_nanos(patience.parse().ok()?));
+        Some(Deadline { lease_end: end, end, patience, cutoff: None })
+    }
+
+    pub(super) fn lease_end(self) -> Time {
+        self.lease_end
     }
 
     /// Starts the patience, unless it has started, and returns when the batch ends.

@@ -7,7 +7,7 @@
 //! a channel gets its messages in order. Waiting tasks then share an append where possible, so a request costs few disk syncs however its
 //! groups alternate.
 //!
-//! A *strict* order treats all pairs of a channel like that, and publishes none after any failure.
+//! A *strict* order treats all pairs of a channel like that, and publishes none after any failure. A full group ends only itself.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -37,6 +37,10 @@ struct Line {
     failed: BoxedMap<Group, Problem>,
     /// The pairs before this index were refused together, and are published one by one.
     split_end: usize,
+    /// The pairs before this index were in a refused append.
+    repeated_end: usize,
+    /// The most pairs of the next append. It shrinks when full groups refuse one, so that many of them cause only linear work.
+    joined_max: Option<usize>,
     is_strict: bool,
     /// Whether a pair of a strict line has failed.
     has_ended: bool,
@@ -47,6 +51,11 @@ impl Line {
         let is_taken = self.is_joined || self.is_strict && self.in_flight > 0;
         !is_taken && group.is_none_or(|group| !self.busy.contains(group))
     }
+}
+
+fn held_back() -> Problem {
+    let detail = "The message was not published, because an earlier one of its channel or group has failed.";
+    Problem::new(StatusCode::FAILED_DEPENDENCY, detail).coded(ErrorCode::PipelineFailed)
 }
 
 /// The ordering state of one request. Only a request with several pairs and a group needs it.
@@ -73,13 +82,6 @@ impl GroupOrder {
 
     pub(super) fn is_strict(&self) -> bool {
         self.is_strict
-    }
-
-    /// A pair has failed. In a strict order, the later pairs of its channel are not published.
-    pub(super) fn end_line(&mut self, pair: usize) {
-        if let Some(line) = self.line(pair) {
-            line.has_ended = line.is_strict;
-        }
     }
 
     /// Returns whether a pair can start now. Otherwise [`GroupOrder::next_released`] returns it later.
@@ -121,24 +123,21 @@ impl GroupOrder {
     ) -> Vec<usize> {
         let Some(line) = self.line(first).filter(|line| first >= line.split_end) else { return Vec::new() };
         let is_held = |group: &Group| line.busy.contains(group) || line.failed.contains_key(group);
-        let count =
-            line.waiting.iter().take_while(|pair| !group_of(**pair).is_some_and(is_held) && fits(**pair)).count();
+        let candidates = line.waiting.iter().take(line.joined_max.map_or(usize::MAX, |max| max.saturating_sub(1)));
+        let count = candidates.take_while(|pair| !group_of(**pair).is_some_and(is_held) && fits(**pair)).count();
+        line.joined_max = line.joined_max.map(|max| max.saturating_mul(2));
         line.waiting.drain(..count).collect()
     }
 
     /// The result of a task that must not be published.
     pub(super) fn failure(&mut self, pair: usize, group: Option<&Group>) -> Option<Problem> {
         let line = self.line(pair)?;
-        if line.has_ended {
-            let detail = "The message was not published, because an earlier one of its channel has failed.";
-            return Some(Problem::new(StatusCode::FAILED_DEPENDENCY, detail).coded(ErrorCode::PipelineFailed));
-        }
-        line.failed.get(group?).cloned()
+        if line.has_ended { Some(held_back()) } else { line.failed.get(group?).cloned() }
     }
 
     /// Whether the pair was part of a refused append.
     pub(super) fn is_repeated(&mut self, pair: usize) -> bool {
-        self.line(pair).is_some_and(|line| pair < line.split_end)
+        self.line(pair).is_some_and(|line| pair < line.repeated_end)
     }
 
     /// An append with `first` and these groups has started. [`GroupOrder::on_result`] must follow.
@@ -167,22 +166,30 @@ impl GroupOrder {
         has_waiting
     }
 
-    /// Makes the pairs of a refused append wait again, because some of them may be accepted on their own.
-    pub(super) fn split(&mut self, pairs: &[usize]) {
+    /// Makes the pairs of a refused append wait again, because some of them may be accepted on their own. They start one by one,
+    /// unless the next append may have `joined_max` of them.
+    pub(super) fn split(&mut self, pairs: &[usize], joined_max: Option<usize>) {
         let Some((last, line)) = pairs.last().and_then(|last| Some((last, self.line(*last)?))) else {
             return debug_assert!(false, "the pairs {pairs:?} were not admitted");
         };
-        line.split_end = last + 1;
+        line.repeated_end = line.repeated_end.max(last + 1);
+        match joined_max {
+            Some(_) => line.joined_max = joined_max,
+            None => line.split_end = last + 1,
+        }
         for pair in pairs.iter().rev() {
             line.waiting.push_front(*pair);
         }
     }
 
-    pub(super) fn on_failed(&mut self, pair: usize, group: &Group, problem: &Problem) {
+    pub(super) fn on_failed(&mut self, pair: usize, group: Option<&Group>, problem: &Problem) {
         const DETAIL: &str =
             "The task was not published, because an earlier one of its group has failed. Retry them in order.";
-        let Some(line) = self.line(pair).filter(|_| Problem::is_retried(problem.status)) else { return };
+        let Some(line) = self.line(pair) else { return };
+        line.has_ended |= line.is_strict && (group.is_none() || problem.code != Some(ErrorCode::GroupFull));
+        let Some(group) = group.filter(|_| Problem::is_retried(problem.status)) else { return };
         line.failed.entry(group.clone()).or_insert_with(|| match problem.status {
+            _ if line.is_strict => held_back(),
             // With the same status, a client retries both in the same way.
             StatusCode::UNAUTHORIZED | StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {
                 Problem { detail: DETAIL.into(), ..problem.clone() }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use ::http::{Method, StatusCode};
 use smallvec::SmallVec;
+use wrs_storage::protocol::Refusal;
 
 use super::deadline::Deadline;
 use super::gathered::{Gathered, Message};
@@ -32,6 +33,7 @@ use crate::client_memory::Charge;
 use crate::model::name::{ChannelName, ChannelRef};
 use crate::model::pattern::To;
 use crate::model::refusal::PublishError;
+use crate::model::storage::StorageError;
 use crate::protocol::checked_publish::{Publish, Target, Via};
 use crate::protocol::io::Io;
 use crate::protocol::joining::{self, Joiner};
@@ -314,6 +316,7 @@ impl Batch {
         }
         let (message, has_strict_keys) = (&entry.message, self.request.wants_strict_keys);
         let mut publish = Publish::of_json(message, has_strict_keys);
+        publish.deadline = self.client.deadline.map(Deadline::lease_end);
         publish.check(io, Target::from(&access), || principal.has_api_token())?;
         let mut append = Append { first: index, followers: Vec::new(), has_group: message.options.group().is_some() };
         let grant = match access {
@@ -366,7 +369,7 @@ impl Batch {
                 && let Some(State::Sent(publisher)) = self.states.get(append.first)
                 && joining::split_if_refused(io, publisher, append.len(), &result) =>
             {
-                self.split(io, append);
+                self.split(io, append, &result);
             }
             Notification::Refused(refusal) => {
                 let problem = match self.states.get(append.first).zip(self.request.pair(append.first)) {
@@ -397,8 +400,23 @@ impl Batch {
         }
     }
 
-    fn split(&mut self, io: &mut Io, append: &Append) {
-        let pairs: Vec<usize> = append.pairs().collect();
+    /// Makes the pairs of a refused append wait again. In a strict order, those that the store has found in full groups fail at once, and
+    /// those before a full group stay together. Otherwise each full group would take a write of its own.
+    fn split(&mut self, io: &mut Io, append: &Append, result: &Notification) {
+        let (mut full, mut joined_max) = (0, None);
+        if let Notification::Refused(error @ PublishError::Storage(StorageError::Refused(refusal))) = *result
+            && let Refusal::TaskGroupsFull { leading, are_full } = refusal
+            && self.client.is_own()
+        {
+            let leading = usize::from(leading);
+            (full, joined_max) = if are_full { (leading, Some(2 * leading)) } else { (0, Some(leading)) };
+            for pair in append.pairs().take(full) {
+                let task = self.request.pair(pair).and_then(|(_, entry)| entry.message.options.task.as_deref());
+                let problem = publish_problem(io.broker, None, task, error);
+                self.settle(io, pair, Err(problem));
+            }
+        }
+        let pairs: Vec<usize> = append.pairs().skip(full).collect();
         for pair in &pairs {
             if let Some(State::Sent(publisher)) =
                 self.states.get_mut(*pair).map(|state| std::mem::replace(state, State::Unsent))
@@ -407,7 +425,8 @@ impl Batch {
             }
         }
         match &mut self.order {
-            Some(order) => order.split(&pairs),
+            Some(_) if pairs.is_empty() => {}
+            Some(order) => order.split(&pairs, joined_max),
             None => debug_assert!(false, "{append:?} was joined without groups"),
         }
     }
@@ -441,10 +460,7 @@ impl Batch {
         if let Some(problem) = result.as_ref().err().filter(|problem| problem.status != StatusCode::FAILED_DEPENDENCY) {
             self.client.record_refusal(io, channel, problem);
             if let Some(order) = &mut self.order {
-                order.end_line(index);
-            }
-            if let Some((order, group)) = self.order.as_mut().zip(entry.message.options.group()) {
-                order.on_failed(index, group, problem);
+                order.on_failed(index, entry.message.options.group(), problem);
             }
         }
         match std::mem::replace(state, State::Done(result)) {

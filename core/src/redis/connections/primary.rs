@@ -1,6 +1,6 @@
 //! The two connections to one Redis primary, for calls and for subscriptions: whether it is usable, and which calls are in flight.
 //!
-//! A *probe* is a periodic script that checks the server, and reports its replication id and memory. A *fence* is the command that ends
+//! A *probe* is a periodic script that checks the server, and reports its replication id, memory and clock. A *fence* is the command that ends
 //! each pipeline on the subscription connection, and also serves as its ping.
 
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ use crate::model::engine_memory::EngineMemory;
 use crate::peer_message::engine::Refusals;
 use crate::redis::reports::Reports;
 use crate::redis::wire::batches;
-use crate::redis::wire::scripts::{Call, Reply, Scripts};
+use crate::redis::wire::scripts::{Call, EngineClock, Reply, Scripts};
 use crate::settings::BridgeServer;
 use crate::telemetry::event::Event;
 
@@ -140,6 +140,7 @@ pub(in crate::redis) struct Primary {
     /// From the last probe. `None` before the first, and without `maxmemory`.
     memory: Option<EngineMemory>,
     nearly_full_since: Option<Time>,
+    clock: EngineClock,
     /// The primary's `client-output-buffer-limit`, if the link has asked for that and may read it.
     buffer_limits: Option<String>,
     /// The primary's `maxmemory-policy`, if that is in effect and removes keys.
@@ -162,6 +163,7 @@ impl Primary {
             unavailable_since: Some(now),
             memory: None,
             nearly_full_since: None,
+            clock: EngineClock::default(),
             buffer_limits: None,
             eviction: None,
             denial: None,
@@ -181,6 +183,10 @@ impl Primary {
 
     pub(in crate::redis) fn memory(&self) -> Option<EngineMemory> {
         self.memory
+    }
+
+    pub(in crate::redis) fn clock(&self) -> EngineClock {
+        self.clock
     }
 
     pub(in crate::redis) fn has_fresh_probe(&self, now: Time) -> bool {
@@ -305,14 +311,15 @@ impl Primary {
     }
 
     /// Returns the replies to the requests in the pipeline.
-    pub(in crate::redis) fn on_replies(&mut self, replies: Vec<Reply>, reports: &mut Reports) -> Vec<Reply> {
+    pub(in crate::redis) fn on_replies(&mut self, now: Time, replies: Vec<Reply>, reports: &mut Reports) -> Vec<Reply> {
         let Some(connections) = &mut self.connections else { return Vec::new() };
         let mut requests = Vec::new();
         let replies = replies.into_iter().chain(std::iter::repeat_with(|| Reply::Other));
         for (sent, reply) in std::mem::take(&mut connections.calls).into_iter().zip(replies) {
             connections.has_scripts &= !reply.has_code("NOSCRIPT");
             let failure = match (sent, reply.items()) {
-                (Sent::Probe, Some([Reply::Bytes(id), process, is_trusted, used, max, findings @ ..])) => {
+                (Sent::Probe, Some([Reply::Bytes(id), process, is_trusted, used, max, clock, findings @ ..])) => {
+                    self.clock = EngineClock::new(now, clock.number().unwrap_or(0));
                     self.memory = used.number().zip(max.number()).and_then(|(used, max)| EngineMemory::new(used, max));
                     connections.probed = Some(connections.called);
                     let since = self.nearly_full_since.unwrap_or(connections.called);

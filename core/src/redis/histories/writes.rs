@@ -13,7 +13,7 @@ use crate::codec::batch_keys::BatchKeys;
 use crate::codec::frame;
 use crate::model::storage::StorageError;
 use crate::peer_message::engine::HistoryMessage;
-use crate::redis::connections::primary::Pipeline;
+use crate::redis::connections::primary::{Pipeline, Primary};
 use crate::redis::connections::slots::{Address, slot_of};
 use crate::redis::feeds::marks;
 use crate::redis::scheduling::queue::{Queue, Queued, Route, refusal};
@@ -134,7 +134,9 @@ impl Writes {
             if !cx.definitions.is_feed(&name) {
                 keys.extend(cx.scripts.wildcard_keys(&name));
             }
-            let call = cx.scripts.append(&newest.request.history, keys, appends.iter().map(|append| &append.request));
+            let clock = cx.topology.get(address).map(Primary::clock).unwrap_or_default();
+            let requests = appends.iter().map(|append| &append.request);
+            let call = cx.scripts.append(&newest.request.history, keys, requests, clock);
             pipeline.add(call, route.needs_asking());
             sent.push(SentAppends { name, route, appends });
         }

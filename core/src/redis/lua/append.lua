@@ -1,13 +1,14 @@
 -- Appends batches to a history. Its arguments are its limits, and for each batch a description and the messages, each after its size.
 -- A description has the position of the batch's first key after the history's key or 0, its kind, its number of messages, and its strict
 -- keys (`keys.lua`). A batch of the kind KEYED has a key for each message, and is refused unless all of them are new.
--- Returns doubles: the log id, and each batch's last offset, REFUSED or UNKNOWN.
+-- If HAS_DEADLINE is added to the kind, the time from which the batch is refused precedes the strict keys.
+-- Returns doubles: the log id, and each batch's last offset, REFUSED, UNKNOWN or LATE.
 local BATCH = '>I4BI4'
 -- Creating a function costs the engine an allocation in every call. So these come from `load_module` when a history first needs them.
 local keys_module, watch_module, marks_module
 
 local function append(arguments, at, last_argument, first_key, last_key)
-  local CLOSES, KEYED, REFUSED = 1, 2, -1
+  local CLOSES, KEYED, HAS_DEADLINE, REFUSED, LATE = 1, 2, 4, -1, -3
   local expiry, _, size_max, bytes_max, ttl, is_lowered = load_history(KEYS[first_key], arguments[at])
   now = now or read_clock()
   if not redis.acl_check_cmd('SPUBLISH', key, '') then
@@ -33,8 +34,13 @@ local function append(arguments, at, last_argument, first_key, last_key)
   at = at + 1
   while at <= last_argument do
     local key_position, kind, count, strict_at = struct.unpack(BATCH, arguments[at])
-    local result
-    if key_position > 0 then
+    local result, deadline
+    if kind >= HAS_DEADLINE then
+      kind, deadline, strict_at = kind - HAS_DEADLINE, struct.unpack('>d', arguments[at], strict_at)
+    end
+    if deadline and read_clock() >= deadline then
+      result = LATE
+    elseif key_position > 0 then
       if not has_keys then
         keys_module, has_keys = keys_module or load_module('keys'), true
         keys_module.open_keys()
@@ -43,7 +49,7 @@ local function append(arguments, at, last_argument, first_key, last_key)
       result = keys_module.claim_keys(first_key + key_position, key_count, arguments[at], strict_at, end_offset)
     end
     if result then
-      result = kind == KEYED and REFUSED or result
+      result = kind == KEYED and result ~= LATE and REFUSED or result
     elseif closed == 1 then
       result = kind == CLOSES and count == 1 and last or REFUSED
     else

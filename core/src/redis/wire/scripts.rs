@@ -14,6 +14,7 @@ use super::layout::Layout;
 use super::retentions::Retentions;
 use crate::base::name::ChannelName;
 use crate::base::random::Random;
+use crate::base::time::Time;
 use crate::codec::batch_keys::BatchKeys;
 use crate::codec::end::{has_end, is_end};
 use crate::codec::frame;
@@ -95,12 +96,31 @@ const HELD_BYTES_MAX: u64 = 16 << 20;
 pub(in crate::redis) const NUMBER_MAX: u64 = 1 << 52;
 /// The kind of a batch with a key for each message (`append.lua`).
 const KEYED: u8 = 2;
+/// It is added to the kind of a batch with a deadline.
+const HAS_DEADLINE: u8 = 4;
 /// The errors with which the engine refuses a script before it has written anything.
 const REFUSALS: [&str; 10] =
     ["WRS", "READONLY", "LOADING", "MASTERDOWN", "NOREPLICAS", "MISCONF", "BUSY", "NOPERM", "WRONGTYPE", "CLUSTERDOWN"];
 
 fn hash(script: &str) -> String {
     Sha1::digest(script).iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Converts this node's times to the milliseconds of a primary's clock. The result is never too late.
+#[derive(Clone, Copy, Default, Debug)]
+pub(in crate::redis) struct EngineClock {
+    offset_ms: f64,
+}
+
+impl EngineClock {
+    /// The primary has read `millis` from its clock before the time `received`.
+    pub(in crate::redis) fn new(received: Time, millis: u64) -> Self {
+        EngineClock { offset_ms: millis as f64 - EngineClock::default().convert(received) }
+    }
+
+    fn convert(self, time: Time) -> f64 {
+        time.as_nanos() as f64 / 1e6 + self.offset_ms
+    }
 }
 
 /// A Lua script, which is loaded on each connection before its first call.
@@ -432,6 +452,7 @@ impl Scripts {
         history: &History,
         further: Vec<String>,
         appends: impl Iterator<Item = &'a Append>,
+        clock: EngineClock,
     ) -> Call {
         let key = self.history_key(&history.name);
         let (mut keys, mut arguments) = (vec![key.clone()], Vec::new());
@@ -456,8 +477,12 @@ impl Scripts {
             has_keys |= keys.len() > records_end;
             let mut description = Vec::with_capacity(48);
             description.put_u32(if keys.len() > keys_before { keys_before as u32 } else { 0 });
-            description.put_u8(if batch_keys.are_per_message() { KEYED } else { has_end(frames).into() });
+            let kind = if batch_keys.are_per_message() { KEYED } else { has_end(frames).into() };
+            description.put_u8(kind + append.deadline.map_or(0, |_| HAS_DEADLINE));
             description.put_u32(frame::count(frames) as u32);
+            if let Some(deadline) = append.deadline {
+                description.put_f64(clock.convert(deadline));
+            }
             if let Some(strict) = &strict {
                 put_strict_keys(&mut description, strict, ordinary);
             }
@@ -596,6 +621,7 @@ pub(in crate::redis) fn decode_results(reply: &Reply, count: usize) -> Option<Ve
     let result = |offset: f64| match offset as i64 {
         -1 => Some(Err(StorageError::Refused(Refusal::Closed))),
         -2 => Some(Err(StorageError::Refused(Refusal::OutcomeUnknown))),
+        -3 => Some(Err(StorageError::EngineUnavailable)),
         _ => Some(Ok(Cursor { log, offset: natural(offset)? })),
     };
     numbers.map(result).collect()

@@ -14,7 +14,7 @@ use crate::machine::keys::{self, Table};
 use crate::machine::map::{Direction, Result};
 use crate::machine::rows;
 use crate::machine::update::Update;
-use crate::protocol::{Message, ScheduledRun};
+use crate::protocol::{Message, Refusal, ScheduledRun};
 
 fn size(update: &Update, group: GroupId) -> Result<u64> {
     Ok(rows::get(update.map, &group.key(update, Table::GroupSizes))?.unwrap_or(0))
@@ -43,22 +43,28 @@ impl Queue {
         Ok((if self.is_census_complete() { totals.tasks() } else { size(update, group)? }, totals.bytes))
     }
 
-    /// Returns whether the groups have room for the tasks of an append. The run of a schedule needs none, nor does a task that
+    /// Returns a refusal unless the groups have room for the tasks of an append. The run of a schedule needs none, nor does a task that
     /// replaces another.
-    pub(super) fn groups_have_room(&self, update: &Update, parts: TaskParts, tasks: &[Message]) -> Result<bool> {
+    pub(super) fn check_groups(&self, update: &Update, parts: TaskParts, tasks: &[Message]) -> Result<Option<Refusal>> {
         if let Some(ScheduledRun::Configured(_) | ScheduledRun::Stored(..)) = parts.options.run.as_deref() {
             // In an unordered queue, a run that waits for a retry does not block the next one, so failing runs would pile up.
             let group = parts.expand().next().and_then(|(group, _)| group).filter(|_| self.sharing.is_unordered);
             let row = group.map(|group| unordered::GroupRow::read(update.map, update.channel, GroupId::of(group)));
-            return Ok(!row.transpose()?.is_some_and(|row| row.has_waiting_task()));
+            return Ok(row.transpose()?.is_some_and(|row| row.has_waiting_task()).then_some(Refusal::TaskGroupFull));
         }
         if self.sharing.group_size.is_none() {
-            return Ok(true);
+            return Ok(None);
         }
+        let refusal = |leading: usize, are_full| match update.has_format_9 && tasks.len() > 1 {
+            true => Refusal::TaskGroupsFull { leading: u16::try_from(leading).unwrap_or(u16::MAX), are_full },
+            false => Refusal::TaskGroupFull,
+        };
+        // The number of leading tasks whose groups are full.
+        let mut full = 0;
         let (mut usage, mut added_bytes) = (BTreeMap::new(), 0);
         // The identity that each group's next task would replace, once this append has changed it.
         let mut replaceable = BTreeMap::new();
-        for (task, (group, terms)) in tasks.iter().zip(parts.expand()) {
+        for (index, (task, (group, terms))) in tasks.iter().zip(parts.expand()).enumerate() {
             let size = if update.has_format_8 { u64::from(task.size) } else { 0 };
             let joined = group.filter(|_| terms.identity.is_some() || !self.sharing.is_unordered);
             let replaces = match joined.and_then(|group| replaceable.insert(group, terms.identity)) {
@@ -71,13 +77,21 @@ impl Queue {
                     None => self.group_usage(update, GroupId::of(group))?,
                 };
                 if self.is_group_full(count, bytes, added_bytes) {
-                    return Ok(false);
+                    if full < index {
+                        return Ok(Some(refusal(index, false)));
+                    }
+                    full += 1;
+                    replaceable.remove(group);
+                    continue;
                 }
                 usage.insert(group, (count + 1, bytes + size));
             }
+            if full > 0 {
+                break;
+            }
             added_bytes += if replaces { 0 } else { size };
         }
-        Ok(true)
+        Ok((full > 0).then(|| refusal(full, true)))
     }
 
     fn is_counted(&self, offset: u64) -> bool {

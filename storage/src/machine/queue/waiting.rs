@@ -75,8 +75,8 @@ impl Queue {
         } else {
             (tasks, groups.iter().map(|run| u64::from(run.count) * group_charge(run.group.as_deref())).sum())
         };
-        if !self.groups_have_room(update, parts, tasks)? {
-            return Ok(Err(Refusal::TaskGroupFull));
+        if let Some(refusal) = self.check_groups(update, parts, tasks)? {
+            return Ok(Err(refusal));
         }
         let count = tasks.len() as u64;
         if self.size + count > self.size_max || self.bytes + bytes(tasks) > self.bytes_max {

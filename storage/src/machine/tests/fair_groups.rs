@@ -157,7 +157,11 @@ impl Run {
         let is_full = |group: &&str| (1..model.count(|task| task.counted_in == Some(group))).contains(&self.group_size);
         let refusal = grown.iter().any(is_full).then_some(Refusal::TaskGroupFull);
         let operation = new_tasks(messages(self.settings(), tasks.len(), 1), &tasks, owner);
-        assert_eq!(self.store.write(operation).err(), refusal, "{tasks:?}");
+        let result = self.store.write(operation).map_err(|refusal| match refusal {
+            Refusal::TaskGroupsFull { .. } => Refusal::TaskGroupFull,
+            other => other,
+        });
+        assert_eq!(result.err(), refusal, "{tasks:?}");
         if refusal.is_none() {
             self.model = model;
         }

@@ -4,12 +4,14 @@ use serde_json::{Value, json};
 use wrs_core::unstable::batch::{DEADLINE_HEADER, OWN_CLIENT};
 
 use super::app::{API_TOKEN, App, STEP, body, request_text};
+use super::relays::{Relays, on_each_engine};
 
 fn start() -> App {
     let namespaces = json!({
         "room": {"pattern": "pub-sub", "allow": {"channels": "room:*", "may": "receive"}},
         "log": {"pattern": "pub-sub", "history": {"size": 1000}},
         "jobs": {"pattern": "work-queue", "queue": {"bytes": 4096}},
+        "mail": {"pattern": "work-queue", "queue": {"groupSize": 1}},
     });
     App::start(&namespaces, &["WRS_DATA_DIR=data"])
 }
@@ -49,6 +51,62 @@ fn a_small_task_does_not_overtake_one_that_a_full_queue_has_refused() {
     let ordinary = app.manage("POST", "/messages", &json!({"messages": messages}).to_string());
     assert_eq!(statuses(ordinary.as_array().unwrap()), [200, 503, 200, 200, 200]);
     assert_eq!(ordinary[1].get("detail"), None);
+}
+
+fn tasks_in(groups: impl IntoIterator<Item = usize>, keys: &str) -> Vec<Value> {
+    let task = |(index, group)| json!({"channels": ["mail:a"], "data": "x", "key": format!("{keys}{index}"), "group": format!("g{group}")});
+    groups.into_iter().enumerate().map(task).collect()
+}
+
+#[test]
+fn a_full_group_ends_only_itself() {
+    let mut app = start();
+    assert_eq!(statuses(&publish(&mut app, &tasks_in(1..6, "a"))), [200; 5]);
+    let results = publish(&mut app, &tasks_in([1, 2, 3, 10, 11, 4, 1, 12, 10, 10, 5, 13], "b"));
+    assert_eq!(statuses(&results), [429, 429, 429, 200, 200, 429, 424, 200, 429, 424, 429, 200]);
+    assert_eq!([1, 2, 5].map(|index| &results[index]["group"]), ["g2", "g3", "g4"]);
+    let positions = [3, 4, 7, 11].map(|index| results[index]["cursor"].as_str().unwrap().rsplit_once('-').unwrap().1);
+    assert_eq!(positions, ["6", "7", "8", "9"]);
+    assert_eq!(app.metric("wrs_messages_received_total{pattern=\"work-queue\"}"), 16);
+}
+
+#[test]
+fn many_full_groups_share_a_write() {
+    let mut app = start();
+    assert_eq!(statuses(&publish(&mut app, &tasks_in(0..900, "a"))), [200; 900]);
+    let (conn, text) = (app.node.open(OWN_CLIENT, false), json!({"messages": tasks_in(0..901, "b")}).to_string());
+    app.node.holds_storage_after_write = true;
+    app.node.write(conn, request_text("POST", "/messages", API_TOKEN, "", &text).as_bytes());
+    let writes = (1..20).find(|_| {
+        (app.node.holds_storage, app.node.holds_storage_after_write) = (false, true);
+        app.wait(STEP);
+        app.node.response(conn).is_some()
+    });
+    assert!(matches!(writes, Some(2..10)), "{writes:?} writes");
+    let response = body(&app.node.response(conn).unwrap());
+    assert_eq!(statuses(response["data"].as_array().unwrap()), [[429; 900].as_slice(), &[200]].concat());
+}
+
+#[test]
+fn an_engine_refuses_an_append_that_arrives_after_the_deadline() {
+    on_each_engine(|kind| {
+        let log = json!({"log": {"pattern": "pub-sub", "shared": true, "history": {"size": 1000}}});
+        let (mut relays, second) = (Relays::start(kind, 1, &log, &[]), std::time::Duration::from_secs(1));
+        relays.wait(5 * second);
+        relays.manage(0, "POST", "/channels/log:a/messages", "first");
+        for (data, delay) in [("late", 2 * second), ("early", second / 2)] {
+            relays.hold_packets(0, true);
+            let header = format!("{DEADLINE_HEADER}: {} 5000000000\r\n", (relays.now() + second).as_nanos());
+            let text = json!({"messages": [message("log:a", data)]}).to_string();
+            let conn = relays.node(0).open(OWN_CLIENT, false);
+            relays.node(0).write(conn, request_text("POST", "/messages", API_TOKEN, &header, &text).as_bytes());
+            relays.wait(delay);
+            relays.hold_packets(0, false);
+            relays.wait(5 * second);
+        }
+        let history = relays.manage(0, "GET", "/channels/log:a/messages?since=all&wait=0", "");
+        assert_eq!(Vec::from_iter(history.as_array().unwrap().iter().map(|kept| &kept["data"])), ["first", "early"]);
+    });
 }
 
 #[test]

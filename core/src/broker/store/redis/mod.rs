@@ -26,6 +26,7 @@ use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::name::ChannelName;
 use crate::base::serial_map::SerialMap;
+use crate::base::time::Time;
 use crate::broker::bus::Bus;
 use crate::broker::history::event::{ConsumerEvent, Extent, HistorySummary, Progress, StoreEvent};
 use crate::broker::history::request::Read;
@@ -117,7 +118,7 @@ impl Redis {
         &mut self.watches
     }
 
-    pub(super) fn append(&mut self, bus: &mut Bus, pending: NumberedBatch) {
+    pub(super) fn append(&mut self, bus: &mut Bus, pending: NumberedBatch, deadline: Option<Time>) {
         let NumberedBatch { channel, number, ref batch, .. } = pending;
         if batch.frames.len() as u64 > APPEND_BYTES_MAX {
             return finish_append(bus, pending, Err(StorageError::TooLargeToReplicate));
@@ -144,6 +145,7 @@ impl Redis {
             key: batch.key,
             frames: batch.frames.clone(),
             account,
+            deadline,
         }));
         self.appends.insert(number, pending);
     }
