@@ -559,6 +559,8 @@ impl Publishes {
             Err(error) => error,
         };
         if matches!(result, Ok(_) | Err(StorageError::Refused(_)))
+            // This one says where to split the batch.
+            && !matches!(result, Err(StorageError::Refused(Refusal::TaskGroupsFull { .. })))
             && BatchKeys::split(&batch.frames).0.are_per_message()
         {
             let adapter = self.pending.remove(&key)?.adapter;

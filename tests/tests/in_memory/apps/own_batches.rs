@@ -67,7 +67,7 @@ fn a_full_group_ends_only_itself() {
     assert_eq!([1, 2, 5].map(|index| &results[index]["group"]), ["g2", "g3", "g4"]);
     let positions = [3, 4, 7, 11].map(|index| results[index]["cursor"].as_str().unwrap().rsplit_once('-').unwrap().1);
     assert_eq!(positions, ["6", "7", "8", "9"]);
-    assert_eq!(app.metric("wrs_messages_received_total{pattern=\"work-queue\"}"), 16);
+    assert_eq!(app.metric("wrs_messages_received_total{pattern=\"pub-sub\"}"), 16);
 }
 
 #[test]
