@@ -264,7 +264,7 @@ impl Problem {
             StorageError::Refused(Refusal::ScheduleName) => StatusCode::FORBIDDEN,
             StorageError::Refused(
                 Refusal::TaskGroupFull
-                | Refusal::TaskGroupsFull { .. }
+                | Refusal::TaskGroupsFull(_)
                 | Refusal::TooManySchedules
                 | Refusal::TooManyPausedGroups,
             ) => StatusCode::TOO_MANY_REQUESTS,

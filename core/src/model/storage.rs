@@ -256,7 +256,7 @@ impl StorageError {
             StorageError::TooLargeToReplicate => ErrorCode::TooLarge,
             StorageError::Refused(Refusal::Closed) => ErrorCode::Closed,
             StorageError::Refused(Refusal::QueueFull) => ErrorCode::QueueFull,
-            StorageError::Refused(Refusal::TaskGroupFull | Refusal::TaskGroupsFull { .. }) => ErrorCode::GroupFull,
+            StorageError::Refused(Refusal::TaskGroupFull | Refusal::TaskGroupsFull(_)) => ErrorCode::GroupFull,
             StorageError::Refused(Refusal::ScheduleName) => ErrorCode::Forbidden,
             StorageError::Refused(Refusal::TooManySchedules) => ErrorCode::TooManySchedules,
             StorageError::Refused(Refusal::TooManyPausedGroups) => ErrorCode::TooManyPausedGroups,
@@ -304,7 +304,7 @@ impl StorageError {
             StorageError::Refused(Refusal::QueueFull) => {
                 "the queue has reached its \"size\" or \"bytes\", which dead letters count towards; nothing was added"
             }
-            StorageError::Refused(Refusal::TaskGroupFull | Refusal::TaskGroupsFull { .. }) => {
+            StorageError::Refused(Refusal::TaskGroupFull | Refusal::TaskGroupsFull(_)) => {
                 "the group has reached the queue's \"groupSize\" or its share of \"bytes\", which dead letters count towards; nothing was added"
             }
             StorageError::Refused(Refusal::ScheduleName) => {

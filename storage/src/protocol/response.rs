@@ -483,12 +483,9 @@ pub enum Refusal {
     TooManyPausedGroups,
     /// The task of `Operation::PostponeGroup` takes the turns of no group.
     NoGroup,
-    /// From storage format 9 on, it replaces `TaskGroupFull` if the append has several tasks. The first `leading` of them have full groups
-    /// if `are_full` is set, and otherwise room in their groups. The opposite is true of the next, unless `leading` is at its maximum.
-    TaskGroupsFull {
-        leading: u16,
-        are_full: bool,
-    },
+    /// From storage format 9 on, it replaces `TaskGroupFull` if the append has several tasks. It has a bit for each of the first 128, in
+    /// little-endian order. Without the tasks whose bits are set, the groups have room for those.
+    TaskGroupsFull([u8; 16]),
 }
 
 /// Consecutive messages that were published together.

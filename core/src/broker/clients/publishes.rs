@@ -559,12 +559,15 @@ impl Publishes {
             Err(error) => error,
         };
         if matches!(result, Ok(_) | Err(StorageError::Refused(_)))
-            // This one says where to split the batch.
-            && !matches!(result, Err(StorageError::Refused(Refusal::TaskGroupsFull { .. })))
             && BatchKeys::split(&batch.frames).0.are_per_message()
         {
             let adapter = self.pending.remove(&key)?.adapter;
-            bus.notify(Tag { adapter, key }, Notification::BatchRefused);
+            // That refusal says how to split the batch.
+            let names_tasks = matches!(result, Err(StorageError::Refused(Refusal::TaskGroupsFull(_))));
+            bus.notify(
+                Tag { adapter, key },
+                if names_tasks { Notification::Refused(error) } else { Notification::BatchRefused },
+            );
             return None;
         }
         // A publisher without a receipt gets one error per message.

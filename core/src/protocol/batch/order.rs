@@ -33,14 +33,14 @@ struct Line {
     busy: BTreeSet<Group>,
     /// Whether one of those appends has several tasks. They return to `waiting` if it is refused, so no pair may overtake it.
     is_joined: bool,
-    /// The error that the remaining tasks of a group get, after one of its tasks has failed.
-    failed: BoxedMap<Group, Problem>,
+    /// The error that the remaining tasks of a group get, after the pair with this index has failed.
+    failed: BoxedMap<Group, (usize, Problem)>,
     /// The pairs before this index were refused together, and are published one by one.
     split_end: usize,
     /// The pairs before this index were in a refused append.
     repeated_end: usize,
-    /// The most pairs of the next append. It shrinks when full groups refuse one, so that many of them cause only linear work.
-    joined_max: Option<usize>,
+    /// The store has found room for the waiting pairs before this index, so no later one joins them.
+    room_end: usize,
     is_strict: bool,
     /// Whether a pair of a strict line has failed.
     has_ended: bool,
@@ -50,6 +50,10 @@ impl Line {
     fn is_free(&self, group: Option<&Group>) -> bool {
         let is_taken = self.is_joined || self.is_strict && self.in_flight > 0;
         !is_taken && group.is_none_or(|group| !self.busy.contains(group))
+    }
+
+    fn failure_of_group(&self, pair: usize, group: Option<&Group>) -> Option<&Problem> {
+        self.failed.get(group?).filter(|(failed, _)| *failed < pair).map(|(_, problem)| problem)
     }
 }
 
@@ -114,7 +118,7 @@ impl GroupOrder {
         }
     }
 
-    /// Removes the waiting pairs that directly follow `first`, as long as `fits` accepts them for the same append.
+    /// Removes the waiting pairs that follow `first`, as long as `fits` accepts them for the same append. Those that will fail stay.
     pub(super) fn take_followers<'g>(
         &mut self,
         first: usize,
@@ -122,17 +126,24 @@ impl GroupOrder {
         mut fits: impl FnMut(usize) -> bool,
     ) -> Vec<usize> {
         let Some(line) = self.line(first).filter(|line| first >= line.split_end) else { return Vec::new() };
-        let is_held = |group: &Group| line.busy.contains(group) || line.failed.contains_key(group);
-        let candidates = line.waiting.iter().take(line.joined_max.map_or(usize::MAX, |max| max.saturating_sub(1)));
-        let count = candidates.take_while(|pair| !group_of(**pair).is_some_and(is_held) && fits(**pair)).count();
-        line.joined_max = line.joined_max.map(|max| max.saturating_mul(2));
-        line.waiting.drain(..count).collect()
+        let end = if first < line.room_end { line.room_end } else { usize::MAX };
+        let (mut followers, mut failing) = (Vec::new(), Vec::new());
+        while let Some(&pair) = line.waiting.front().filter(|pair| **pair < end) {
+            match group_of(pair) {
+                group if line.failure_of_group(pair, group).is_some() => failing.push(pair),
+                group if !group.is_some_and(|group| line.busy.contains(group)) && fits(pair) => followers.push(pair),
+                _ => break,
+            }
+            line.waiting.pop_front();
+        }
+        failing.into_iter().rev().for_each(|pair| line.waiting.push_front(pair));
+        followers
     }
 
     /// The result of a task that must not be published.
     pub(super) fn failure(&mut self, pair: usize, group: Option<&Group>) -> Option<Problem> {
         let line = self.line(pair)?;
-        if line.has_ended { Some(held_back()) } else { line.failed.get(group?).cloned() }
+        if line.has_ended { Some(held_back()) } else { line.failure_of_group(pair, group).cloned() }
     }
 
     /// Whether the pair was part of a refused append.
@@ -167,14 +178,14 @@ impl GroupOrder {
     }
 
     /// Makes the pairs of a refused append wait again, because some of them may be accepted on their own. They start one by one,
-    /// unless the next append may have `joined_max` of them.
-    pub(super) fn split(&mut self, pairs: &[usize], joined_max: Option<usize>) {
+    /// unless the store has found room for those before `room_end`.
+    pub(super) fn split(&mut self, pairs: &[usize], room_end: Option<usize>) {
         let Some((last, line)) = pairs.last().and_then(|last| Some((last, self.line(*last)?))) else {
             return debug_assert!(false, "the pairs {pairs:?} were not admitted");
         };
         line.repeated_end = line.repeated_end.max(last + 1);
-        match joined_max {
-            Some(_) => line.joined_max = joined_max,
+        match room_end {
+            Some(end) => line.room_end = end,
             None => line.split_end = last + 1,
         }
         for pair in pairs.iter().rev() {
@@ -188,7 +199,7 @@ impl GroupOrder {
         let Some(line) = self.line(pair) else { return };
         line.has_ended |= line.is_strict && (group.is_none() || problem.code != Some(ErrorCode::GroupFull));
         let Some(group) = group.filter(|_| Problem::is_retried(problem.status)) else { return };
-        line.failed.entry(group.clone()).or_insert_with(|| match problem.status {
+        let later = || match problem.status {
             _ if line.is_strict => held_back(),
             // With the same status, a client retries both in the same way.
             StatusCode::UNAUTHORIZED | StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {
@@ -196,6 +207,10 @@ impl GroupOrder {
             }
             // Only the earlier task has an unknown outcome.
             _ => Problem::unavailable(DETAIL, RETRY_AFTER),
-        });
+        };
+        let is_first = line.failed.get(group).is_none_or(|(failed, _)| pair < *failed);
+        if is_first {
+            line.failed.insert(group.clone(), (pair, later()));
+        }
     }
 }

@@ -401,22 +401,21 @@ impl Batch {
     }
 
     /// Makes the pairs of a refused append wait again. In a strict order, those that the store has found in full groups fail at once, and
-    /// those before a full group stay together. Otherwise each full group would take a write of its own.
+    /// the others stay together. Otherwise each full group would take a write of its own.
     fn split(&mut self, io: &mut Io, append: &Append, result: &Notification) {
-        let (mut full, mut joined_max) = (0, None);
+        let (mut pairs, mut room_end) = (Vec::from_iter(append.pairs()), None);
         if let Notification::Refused(error @ PublishError::Storage(StorageError::Refused(refusal))) = *result
-            && let Refusal::TaskGroupsFull { leading, are_full } = refusal
+            && let Refusal::TaskGroupsFull(bits) = refusal
             && self.client.is_own()
         {
-            let leading = usize::from(leading);
-            (full, joined_max) = if are_full { (leading, Some(2 * leading)) } else { (0, Some(leading)) };
-            for pair in append.pairs().take(full) {
+            let mut full = (0..).map(|index| u128::from_le_bytes(bits).unbounded_shr(index) & 1 == 1);
+            room_end = pairs.iter().take(u128::BITS as usize).next_back().map(|last| last + 1);
+            for pair in pairs.extract_if(.., |_| full.next() == Some(true)) {
                 let task = self.request.pair(pair).and_then(|(_, entry)| entry.message.options.task.as_deref());
                 let problem = publish_problem(io.broker, None, task, error);
                 self.settle(io, pair, Err(problem));
             }
         }
-        let pairs: Vec<usize> = append.pairs().skip(full).collect();
         for pair in &pairs {
             if let Some(State::Sent(publisher)) =
                 self.states.get_mut(*pair).map(|state| std::mem::replace(state, State::Unsent))
@@ -426,7 +425,7 @@ impl Batch {
         }
         match &mut self.order {
             Some(_) if pairs.is_empty() => {}
-            Some(order) => order.split(&pairs, joined_max),
+            Some(order) => order.split(&pairs, room_end),
             None => debug_assert!(false, "{append:?} was joined without groups"),
         }
     }

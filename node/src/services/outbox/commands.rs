@@ -5,6 +5,7 @@ use std::path::Path;
 use wrs_client::OutboxCommand;
 use wrs_core::config::{Config, Options};
 use wrs_core::unstable::backup::Contents;
+use wrs_core::unstable::settings::config_file;
 use wrs_outbox::Standing;
 use wrs_outbox::sql::Tables;
 
@@ -59,8 +60,8 @@ pub(crate) fn run(command: &OutboxCommand, config: &Config, options: &Options) -
     }
     let (server, _) = read_settings(options)?.ok_or("WRS_OUTBOX is not set; pass the server's file with --config")?;
     // The server's settings were probably not passed, and clearing the owner would let any other server take the table.
-    if config.data_dir.is_none() && options.engine().is_none() {
-        return Err("there is neither a data directory nor an engine; pass the server's --config, and its --data-dir if it has that flag".to_owned());
+    if config.data_dir.is_none() && options.engine().is_none() && config_file(options).is_none() {
+        return Err("there is neither a data directory nor an engine; pass the server's --config, even if that file is empty, and its --data-dir if it has that flag".to_owned());
     }
     let standing = standing(config, options)?.ok_or(
         "the data directory has no id yet; start its node with WRS_OUTBOX, and upgrade all nodes of its cluster",

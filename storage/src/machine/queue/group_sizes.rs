@@ -55,16 +55,11 @@ impl Queue {
         if self.sharing.group_size.is_none() {
             return Ok(None);
         }
-        let refusal = |leading: usize, are_full| match update.has_format_9 && tasks.len() > 1 {
-            true => Refusal::TaskGroupsFull { leading: u16::try_from(leading).unwrap_or(u16::MAX), are_full },
-            false => Refusal::TaskGroupFull,
-        };
-        // The number of leading tasks whose groups are full.
-        let mut full = 0;
+        let (names_tasks, mut full) = (update.has_format_9 && tasks.len() > 1, 0_u128);
         let (mut usage, mut added_bytes) = (BTreeMap::new(), 0);
         // The identity that each group's next task would replace, once this append has changed it.
         let mut replaceable = BTreeMap::new();
-        for (index, (task, (group, terms))) in tasks.iter().zip(parts.expand()).enumerate() {
+        for (index, (task, (group, terms))) in (0..).zip(tasks.iter().zip(parts.expand())) {
             let size = if update.has_format_8 { u64::from(task.size) } else { 0 };
             let joined = group.filter(|_| terms.identity.is_some() || !self.sharing.is_unordered);
             let replaces = match joined.and_then(|group| replaceable.insert(group, terms.identity)) {
@@ -77,21 +72,19 @@ impl Queue {
                     None => self.group_usage(update, GroupId::of(group))?,
                 };
                 if self.is_group_full(count, bytes, added_bytes) {
-                    if full < index {
-                        return Ok(Some(refusal(index, false)));
+                    match 1_u128.checked_shl(index) {
+                        _ if !names_tasks => return Ok(Some(Refusal::TaskGroupFull)),
+                        Some(bit) => full |= bit,
+                        None => return Ok(Some(Refusal::TaskGroupsFull(full.to_le_bytes()))),
                     }
-                    full += 1;
                     replaceable.remove(group);
                     continue;
                 }
                 usage.insert(group, (count + 1, bytes + size));
             }
-            if full > 0 {
-                break;
-            }
             added_bytes += if replaces { 0 } else { size };
         }
-        Ok((full > 0).then(|| refusal(full, true)))
+        Ok((full > 0).then_some(Refusal::TaskGroupsFull(full.to_le_bytes())))
     }
 
     fn is_counted(&self, offset: u64) -> bool {

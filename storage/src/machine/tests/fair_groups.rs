@@ -158,7 +158,7 @@ impl Run {
         let refusal = grown.iter().any(is_full).then_some(Refusal::TaskGroupFull);
         let operation = new_tasks(messages(self.settings(), tasks.len(), 1), &tasks, owner);
         let result = self.store.write(operation).map_err(|refusal| match refusal {
-            Refusal::TaskGroupsFull { .. } => Refusal::TaskGroupFull,
+            Refusal::TaskGroupsFull(_) => Refusal::TaskGroupFull,
             other => other,
         });
         assert_eq!(result.err(), refusal, "{tasks:?}");

@@ -63,7 +63,7 @@ fn a_full_group_ends_only_itself() {
     let mut app = start();
     assert_eq!(statuses(&publish(&mut app, &tasks_in(1..6, "a"))), [200; 5]);
     let results = publish(&mut app, &tasks_in([1, 2, 3, 10, 11, 4, 1, 12, 10, 10, 5, 13], "b"));
-    assert_eq!(statuses(&results), [429, 429, 429, 200, 200, 429, 424, 200, 429, 424, 429, 200]);
+    assert_eq!(statuses(&results), [429, 429, 429, 200, 200, 429, 424, 200, 429, 429, 429, 200]);
     assert_eq!([1, 2, 5].map(|index| &results[index]["group"]), ["g2", "g3", "g4"]);
     let positions = [3, 4, 7, 11].map(|index| results[index]["cursor"].as_str().unwrap().rsplit_once('-').unwrap().1);
     assert_eq!(positions, ["6", "7", "8", "9"]);
@@ -72,19 +72,25 @@ fn a_full_group_ends_only_itself() {
 
 #[test]
 fn many_full_groups_share_a_write() {
-    let mut app = start();
-    assert_eq!(statuses(&publish(&mut app, &tasks_in(0..900, "a"))), [200; 900]);
-    let (conn, text) = (app.node.open(OWN_CLIENT, false), json!({"messages": tasks_in(0..901, "b")}).to_string());
-    app.node.holds_storage_after_write = true;
-    app.node.write(conn, request_text("POST", "/messages", API_TOKEN, "", &text).as_bytes());
-    let writes = (1..20).find(|_| {
-        (app.node.holds_storage, app.node.holds_storage_after_write) = (false, true);
-        app.wait(STEP);
-        app.node.response(conn).is_some()
-    });
-    assert!(matches!(writes, Some(2..10)), "{writes:?} writes");
-    let response = body(&app.node.response(conn).unwrap());
-    assert_eq!(statuses(response["data"].as_array().unwrap()), [[429; 900].as_slice(), &[200]].concat());
+    let contiguous = Vec::from_iter(0..901);
+    let alternating = Vec::from_iter((0..450).flat_map(|group| [group, 1_000 + group]));
+    let recurring = Vec::from_iter((0..450).flat_map(|group| [group % 7, 1_000 + group]));
+    for groups in [contiguous, alternating, recurring] {
+        let mut app = start();
+        assert_eq!(statuses(&publish(&mut app, &tasks_in(0..900, "a"))), [200; 900]);
+        let (conn, text) =
+            (app.node.open(OWN_CLIENT, false), json!({"messages": tasks_in(groups.clone(), "b")}).to_string());
+        app.node.holds_storage_after_write = true;
+        app.node.write(conn, request_text("POST", "/messages", API_TOKEN, "", &text).as_bytes());
+        let writes = (1..30).find(|_| {
+            (app.node.holds_storage, app.node.holds_storage_after_write) = (false, true);
+            app.wait(STEP);
+            app.node.response(conn).is_some()
+        });
+        assert!(matches!(writes, Some(2..20)), "{writes:?} writes");
+        let results = statuses(body(&app.node.response(conn).unwrap())["data"].as_array().unwrap());
+        assert!(groups.iter().zip(results).all(|(group, status)| (status == 200) == (*group >= 900)));
+    }
 }
 
 #[test]
