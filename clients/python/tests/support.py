@@ -171,7 +171,7 @@ def set_timeout(monkeypatch, seconds):
 
     def replace(*arguments):
         request = build(*arguments)
-        request.extensions["timeout"] = {"connect": PATIENCE, "write": PATIENCE, "read": seconds}
+        request.connect_seconds, request.silent_seconds = PATIENCE, seconds
         return request
 
     monkeypatch.setattr(Http, "_request", replace)

@@ -18,7 +18,7 @@ from zoneinfo import ZoneInfo
 import httpx
 import jwt
 import pytest
-import respx
+from mock_network import mock_network
 from support import PACKAGE, PATIENCE, both_clients, unique, work
 from wrs_client import AsyncRelay, AuthorizeRequest, Nack, Relay, RelayError, Release, outbox_row, segment, sign_token
 from wrs_client._cancellation import Cancellation
@@ -191,7 +191,7 @@ def effect_of(caplog, monkeypatch):
         # The first request asks for as many tasks as processes have started by then.
         return re.sub(r'(limit\\":)\d+', r"\g<1>1", text) if given.get("processes") else text
 
-    with respx.mock(assert_all_called=False) as mock:
+    with mock_network() as mock:
         mock.route(host="wrs.invalid").mock(side_effect=refuse)
         mock.route(host="127.0.0.1").pass_through()
         yield effect_of

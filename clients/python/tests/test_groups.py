@@ -7,9 +7,11 @@ from typing import Any
 import httpx
 import pytest
 import respx
+from mock_network import mock_network
 from support import both_clients, unique, work
 from test_timers import Kind, after, call, channel, raising
 from wrs_client import GroupInfo, Relay, RelayError, Release
+from wrs_client._io import NetworkError
 from wrs_client._work.outcome import Outcome
 from wrs_client._work.requests import Requests
 from wrs_client.testing import Server
@@ -104,7 +106,7 @@ def test_a_running_task_of_a_cancelled_group_keeps_its_retries(wrs: Server, capl
 
 def test_a_cancel_is_retried_after_an_outage_but_not_after_a_refusal() -> None:
     responses = [problem(503, "unavailable", "The node is stopping."), success({"count": 7})]
-    with respx.mock, Relay(URL) as relay:
+    with mock_network(), Relay(URL) as relay:
         route = respx.post().mock(side_effect=[*responses, problem(400, "malformed", "No.")])
         assert relay.cancel_group("jobs:a", "a") == 7
         with pytest.raises(RelayError, match="No."):
@@ -113,11 +115,11 @@ def test_a_cancel_is_retried_after_an_outage_but_not_after_a_refusal() -> None:
 
 
 def test_a_cancel_waits_for_its_steps_and_never_returns_the_count_of_a_retry() -> None:
-    with respx.mock, Relay(URL) as relay:
-        route = respx.post().mock(side_effect=[httpx.ReadTimeout("slow"), success({"count": 1})])
+    with mock_network(), Relay(URL) as relay:
+        route = respx.post().mock(side_effect=[NetworkError("timeout"), success({"count": 1})])
         with pytest.raises(RelayError) as raised:
             relay.cancel_group("jobs:a", "a")
-        assert (raised.value.is_uncertain, route.calls[0].request.extensions["timeout"]["read"]) == (True, 600)
+        assert (raised.value.is_uncertain, route.calls[0].request.extensions["silent_seconds"]) == (True, 600)
 
 
 @both_clients
@@ -140,7 +142,7 @@ def test_a_task_without_a_group_is_only_released(wrs: Server, caplog: pytest.Log
 
 def test_a_task_is_released_if_too_many_groups_are_paused(caplog: pytest.LogCaptureFixture) -> None:
     refusal = problem(429, "too-many-paused-groups", "No.")
-    with respx.mock, Relay(URL) as relay:
+    with mock_network(), Relay(URL) as relay:
         route = respx.post().mock(side_effect=[refusal, success(None)])
         outcome = Outcome("release", delay="1m", pause="group")
         Requests(relay._http, "jobs:a", "worker").settle("lease", "a-1", outcome, time.monotonic())

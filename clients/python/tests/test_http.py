@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-import httpx
 import pytest
 import trustme
 from support import (
@@ -19,6 +18,7 @@ from support import (
 )
 from wrs_client import AsyncRelay, Relay, RelayError
 from wrs_client._http import Http
+from wrs_client._io import NetworkError, Request, Response
 from wrs_client._upload_rate import UploadRate
 
 OK = b"HTTP/1.1 200 OK\r\n"
@@ -81,7 +81,8 @@ def connect(request: pytest.FixtureRequest) -> Iterator[Connect]:
 def test_a_connection_is_reused_until_it_is_stale(
     peer: Peer, connect: Connect, end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("wrs_client._connections.IDLE_SECONDS_MAX", PATIENCE)
+    for library in ("urllib3", "aiohttp"):
+        monkeypatch.setattr(f"wrs_client._transport_{library}.IDLE_SECONDS_MAX", PATIENCE)
     request, text = connect(peer.url), "x" * 3 * READ_BYTES
     calls = peer.threads.submit(lambda: [request("POST", "/"), request("POST", "/")])
     connection = peer.accept()
@@ -92,7 +93,8 @@ def test_a_connection_is_reused_until_it_is_stale(
     if end == "closed":
         connection.close()
     elif end == "expired":
-        monkeypatch.setattr("wrs_client._connections.IDLE_SECONDS_MAX", -1)
+        monkeypatch.setattr("wrs_client._transport_urllib3.IDLE_SECONDS_MAX", -1)
+        monkeypatch.setattr("aiohttp.connector.monotonic", lambda: time.monotonic() + PATIENCE + 1)
     else:
         connection.sendall(sized(b"", b"HTTP/1.1 408 Request Timeout\r\n"))
     call = peer.threads.submit(request, "POST", "/")
@@ -104,7 +106,7 @@ def test_a_silent_server_gives_an_uncertain_error_and_loses_its_connection(
     peer: Peer, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     set_timeout(monkeypatch, 0.05)
-    with pytest.raises(RelayError, match="ReadTimeout") as raised:
+    with pytest.raises(RelayError, match="Timeout") as raised:
         connect(peer.url)("POST", "/")
     assert raised.value.is_uncertain
     with peer.accept().makefile("rb") as received:
@@ -116,9 +118,9 @@ def short_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """Requests time out after 0.2 seconds and the time for their upload. Connecting may take longer."""
     build = Http._request
 
-    def replace(*arguments: Any) -> httpx.Request:
+    def replace(*arguments: Any) -> Request:
         request = build(*arguments[:-1], 0.2)
-        request.extensions["timeout"]["connect"] = PATIENCE
+        request.connect_seconds = PATIENCE
         return request
 
     monkeypatch.setattr(Http, "_request", replace)
@@ -161,13 +163,13 @@ def test_an_upload_that_has_timed_out_gets_more_time_only_if_its_node_responds(
     timeouts = []
 
     class Network:
-        async def send(self, build: Callable[[], httpx.Request]) -> httpx.Response:
+        async def send(self, build: Callable[[], Request]) -> Response:
             request = build()
-            if request.url.path != "/healthz":
-                timeouts.append(round(request.extensions["timeout"]["read"]))
+            if request.target != "/healthz":
+                timeouts.append(round(request.silent_seconds))
             elif health:
-                return httpx.Response(health)
-            raise httpx.ReadTimeout("", request=request)
+                return Response(health, {}, b"")
+            raise NetworkError("timeout", "Timeout")
 
     http = Http(Network(), ["http://a"], None, 0)
     for _ in expected:
@@ -248,7 +250,8 @@ def test_the_connections_of_a_burst_are_closed_when_they_stay_idle(peer, monkeyp
         for connection in connections:
             respond(connection, sized(b"1"))
         assert [call.result(PATIENCE) for call in calls] == [1, 1]
-        monkeypatch.setattr("wrs_client._connections.IDLE_SECONDS_MAX", -1)
-        monkeypatch.setattr("httpx.Client.send", lambda *_: httpx.Response(200, json={}))
-        relay.request("GET", "/")
+        monkeypatch.setattr("wrs_client._transport_urllib3.IDLE_SECONDS_MAX", -1)
+        call = peer.threads.submit(relay.request, "GET", "/")
+        respond(peer.accept(), sized(b"1"))
+        assert call.result(PATIENCE) == 1
         assert [connection.recv(1) for connection in connections] == [b"", b""]

@@ -1,4 +1,4 @@
-"""A program that was written against 0.5, under the tools that mock and trace httpx. It uses only that version's API."""
+"""A program that was written against 0.5, under mocks and tracers. It uses only that version's API."""
 
 import asyncio
 import json
@@ -7,7 +7,9 @@ import threading
 import httpx
 import pytest
 import respx
-from opentelemetry.instrumentation.httpx import HTTPXClientInstrumentor
+from mock_network import mock_network
+from opentelemetry.instrumentation.aiohttp_client import AioHttpClientInstrumentor
+from opentelemetry.instrumentation.urllib3 import URLLib3Instrumentor
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
@@ -24,7 +26,7 @@ def sign_up(kind, wrs, queue):
 def test_a_mocked_publish_does_not_reach_the_server(wrs, kind):
     jobs = unique("jobs")
     wrs.relay.request("PUT", f"/channels/{jobs}", {})
-    with respx.mock:
+    with mock_network():
         route = respx.post(f"{wrs.url}/messages").respond(json={"data": [{"status": 200, "cursor": "mock-1"}]})
         assert sign_up(kind, wrs, jobs) == "mock-1"
         assert json.loads(route.calls.last.request.content)["messages"][0]["channels"] == [jobs]
@@ -34,7 +36,7 @@ def test_a_mocked_publish_does_not_reach_the_server(wrs, kind):
 @both_clients
 def test_a_worker_runs_on_mocks_of_only_the_routes_of_0_5(wrs, kind):
     jobs, stop, ran = unique("jobs"), threading.Event(), []
-    with respx.mock:
+    with mock_network():
         task = {"lease": "l-1", "attempt": 1, "cursor": "mock-1", "type": "text", "data": "hello"}
         respx.post(f"{wrs.url}/channels/{jobs}/leases").respond(json={"data": [task]})
         ack = respx.post(f"{wrs.url}/channels/{jobs}/leases/l-1/ack").respond(json={"message": "Success: done."})
@@ -43,10 +45,9 @@ def test_a_worker_runs_on_mocks_of_only_the_routes_of_0_5(wrs, kind):
 
 
 @both_clients
-def test_one_line_lets_wrs_through_a_mock_of_all_httpx(wrs, kind):
+def test_a_mock_of_httpx_does_not_affect_the_package(wrs, kind):
     jobs, stop, replies = unique("jobs"), threading.Event(), []
     with respx.mock:
-        respx.route(host="127.0.0.1").pass_through()
         respx.post("https://mail.invalid/send").respond(202)
         sign_up(kind, wrs, jobs)
         work(
@@ -60,21 +61,22 @@ def test_one_line_lets_wrs_through_a_mock_of_all_httpx(wrs, kind):
 
 
 @both_clients
-@pytest.mark.parametrize(("level", "paths"), [("INFO", ["/readyz"]), ("DEBUG", ["/messages", "/readyz"])])
-def test_httpx_logs_the_requests_of_the_package_only_at_debug(wrs, kind, caplog, level, paths):
-    with caplog.at_level(level):
+def test_a_request_is_not_logged_above_debug(wrs, kind, caplog):
+    with caplog.at_level("INFO"):
         sign_up(kind, wrs, unique("jobs"))
-        httpx.get(f"{wrs.url}/readyz", trust_env=False)
-    assert [record.args[1].path for record in caplog.records if record.name == "httpx"] == paths
+    assert caplog.messages == []
 
 
 @pytest.fixture
 def tracing():
     provider, spans = TracerProvider(), InMemorySpanExporter()
     provider.add_span_processor(SimpleSpanProcessor(spans))
-    HTTPXClientInstrumentor().instrument(tracer_provider=provider)
+    instrumentors = [URLLib3Instrumentor(), AioHttpClientInstrumentor()]
+    for each in instrumentors:
+        each.instrument(tracer_provider=provider)
     yield provider.get_tracer("shop"), spans
-    HTTPXClientInstrumentor().uninstrument()
+    for each in instrumentors:
+        each.uninstrument()
 
 
 @both_clients

@@ -12,11 +12,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
-import httpx
 import pytest
 from wrs_client import AsyncRelay, Relay, RelayError
 from wrs_client._client import Client
 from wrs_client._http import Http
+from wrs_client._io import NetworkError, Request, Response
 from wrs_client._keys import PublisherPool
 
 NUMBERED = re.compile(r"~([\w-]{22})\.(0|[1-9]\d*)\.(0|[1-9]\d*)")
@@ -249,16 +249,16 @@ class Outage:
     async def local[T](self, create: Callable[[], T]) -> T:
         return create()
 
-    async def send(self, build: Callable[[], httpx.Request]) -> httpx.Response:
+    async def send(self, build: Callable[[], Request]) -> Response:
         self._seconds += self._slot_seconds
         request = build()
-        state = self._state_of(request.url.host, self._seconds)
+        state = self._state_of(request.node.host, self._seconds)
         if state == "up":
-            return httpx.Response(200, json={"keys": "strict", "data": [{"status": 200, "cursor": "a-1"}]})
+            return Response(200, {}, b'{"keys":"strict","data":[{"status":200,"cursor":"a-1"}]}')
         if state == "down":
-            raise httpx.ConnectError("refused", request=request)
-        self._seconds += request.extensions["timeout"]["read"]
-        raise httpx.ReadTimeout("", request=request)
+            raise NetworkError("unreachable")
+        self._seconds += request.silent_seconds
+        raise NetworkError("timeout")
 
     def publish(self, nodes: list[str], retry_for: float) -> Any:
         with pytest.MonkeyPatch.context() as patch:

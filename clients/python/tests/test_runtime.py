@@ -512,7 +512,7 @@ def test_the_proxy_of_the_environment_is_not_used_for_loopback(wrs, proxy, monke
 
 
 @pytest.mark.parametrize(("name", "value"), [("all_proxy", "socks4://127.0.0.1:1"), ("no_proxy", "localhost,fd00::/8")])
-def test_a_proxy_setting_that_httpx_refuses_does_not_matter_for_loopback(wrs, monkeypatch, name, value):
+def test_an_unsupported_proxy_setting_does_not_matter_for_loopback(wrs, monkeypatch, name, value):
     monkeypatch.setenv(name, value)
     assert Relay(wrs.url, wrs.api_token, retry_for=0).publish("room:1", "direct").cursor
     assert asyncio.run(AsyncRelay(wrs.url, wrs.api_token, retry_for=0).publish("room:1", "direct")).cursor

@@ -12,7 +12,7 @@ from urllib.parse import quote, unquote, urlsplit
 
 import httpx
 import pytest
-import respx
+from mock_network import mock_network
 from wrs_client import AsyncRelay, Relay, RelayError
 
 URL = "http://wrs.invalid"
@@ -72,7 +72,7 @@ def sent():
         requests.append(seen_by_server(request))
         return httpx.Response(403, json={"message": "No."}, headers={"Content-Type": "application/problem+json"})
 
-    with respx.mock(assert_all_called=False) as mock:
+    with mock_network() as mock:
         mock.route().mock(side_effect=refuse)
         yield requests
 

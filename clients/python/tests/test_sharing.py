@@ -11,9 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 import httpx
 import pytest
 import respx
+from mock_network import mock_network
 from support import PACKAGE, PATIENCE, Gateway, Process, add_faults, both_clients, stored, unique, until
 from wrs_client import AsyncRelay, Relay, _sharing
-from wrs_client._io import REQUESTS_MAX
+from wrs_client._io import REQUESTS_MAX, Request
 from wrs_client._sharing import LANE_REQUESTS_MAX, SEPARATE_LANES_MAX
 
 
@@ -97,8 +98,8 @@ def test_waiting_calls_share_a_request_and_keep_their_receipts_and_traces(wrs, c
 @both_clients
 def test_only_a_request_for_one_caller_runs_in_the_context_of_a_caller(connect, kind, monkeypatch):
     callers, room, seen = connect(kind), unique("room"), []
-    caller, build, publish = contextvars.ContextVar("caller", default=None), httpx.Request.__init__, kind.publish
-    monkeypatch.setattr(httpx.Request, "__init__", lambda *a, **k: seen.append(caller.get()) or build(*a, **k))
+    caller, build, publish = contextvars.ContextVar("caller", default=None), Request.__init__, kind.publish
+    monkeypatch.setattr(Request, "__init__", lambda *a, **k: seen.append(caller.get()) or build(*a, **k))
 
     async def in_task(relay, channel, data):
         caller.set(data)
@@ -354,7 +355,7 @@ def test_a_mock_with_one_fixed_result_serves_concurrent_calls():
         relay = AsyncRelay("http://wrs.invalid", retry_for=0)
         return await asyncio.gather(*(relay.publish("jobs:a", number) for number in range(5)))
 
-    with respx.mock:
+    with mock_network():
         respx.post("http://wrs.invalid/messages").mock(side_effect=respond)
         assert [receipt.cursor for receipt in asyncio.run(main())] == ["mock-1"] * 5
 
@@ -419,7 +420,7 @@ def test_the_real_threads_of_gevent_do_not_wait_for_each_other(wrs, stack):
     code = f"""
 import gevent.monkey
 gevent.monkey.patch_all()
-import gevent.threadpool, httpcore
+import gevent.threadpool
 from wrs_client import Relay, _sharing
 _sharing.PATIENCE_SECONDS = {PATIENCE}
 relay, pool = Relay({gateway.url!r}, {wrs.api_token!r}, retry_for=0), gevent.threadpool.ThreadPool(4)

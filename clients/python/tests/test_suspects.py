@@ -6,6 +6,7 @@ import threading
 import httpx
 import pytest
 import respx
+from mock_network import mock_network
 from support import PATIENCE, until, working
 from wrs_client import Relay
 
@@ -47,7 +48,7 @@ def task(name, attempt, **more):
 def queues(monkeypatch):
     monkeypatch.setattr("wrs_client._work.worker.EXTENSION_SECONDS", PATIENCE)
     queues = Queues()
-    with respx.mock:
+    with mock_network():
         respx.route().mock(side_effect=queues.respond)
         yield queues
 

@@ -8,6 +8,7 @@ import threading
 
 import pytest
 import respx
+from mock_network import mock_network
 from support import PATIENCE, both_clients, unique, work, working
 from wrs_client import NoResult, Relay, RelayError
 
@@ -77,7 +78,7 @@ def test_a_task_without_a_record_is_missing(wrs):
 
 @pytest.mark.parametrize("status", [404, 503])
 def test_the_error_of_a_proxy_is_no_missing_task_and_is_not_retried_beyond_the_timeout(wrs, status):
-    with respx.mock, pytest.raises(RelayError) as raised:
+    with mock_network(), pytest.raises(RelayError) as raised:
         respx.get().respond(status)
         call(Relay, wrs, "result", "kept:any", "a-1", 0.2)
     assert raised.value.status == status

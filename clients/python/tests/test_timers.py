@@ -12,6 +12,7 @@ from typing import Any
 import httpx
 import pytest
 import respx
+from mock_network import mock_network
 from support import PATIENCE, both_clients, tasks, unique, until, work
 from wrs_client import AsyncRelay, Nack, Relay, RelayError, Release, Task
 from wrs_client._work.outcome import Outcome
@@ -87,7 +88,7 @@ def test_a_repeated_publish_confirms_its_time(wrs: Server) -> None:
     ],
 )
 def test_an_unclear_time_is_refused_before_it_is_sent(wrs: Server, options: dict[str, Any]) -> None:
-    with respx.mock:
+    with mock_network():
         for use in (Release, Nack, lambda **given: wrs.relay.publish("jobs:any", "data", **given)):
             with pytest.raises((TypeError, ValueError), match="at must be|not both"):
                 use(**options)
@@ -170,7 +171,7 @@ def test_a_schedule_is_created_replaced_and_deleted(wrs: Server, kind: Kind) -> 
 
 @both_clients
 def test_a_404_of_a_proxy_does_not_say_that_a_schedule_is_gone(wrs: Server, kind: Kind) -> None:
-    with respx.mock:
+    with mock_network():
         respx.delete().respond(404)
         with pytest.raises(RelayError):
             call(kind, wrs, "unschedule", "digest")
@@ -255,7 +256,7 @@ def refusal(status: int, code: str) -> httpx.Response:
 
 @pytest.fixture
 def route() -> Iterator[respx.Route]:
-    with respx.mock:
+    with mock_network():
         yield respx.post()
 
 

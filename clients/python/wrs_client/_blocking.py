@@ -102,7 +102,7 @@ class Relay:
 
     def __init__(self, url: str | Sequence[str], token: str | None = None, *, retry_for: Duration = 30) -> None:
         urls = node_urls(url)
-        self._connections = Connections(urls)
+        self._connections = Connections()
         self._io = BlockingIo(self._connections)
         self._http = Http(self._io, urls, token, retry_for)
         self._client = Client(self._http)

@@ -32,7 +32,7 @@ async def fate_of_task(
     endpoint = task.cancelled.leased_from if isinstance(task.cancelled, Cancellation) else None
     if endpoint and not endpoint.is_like(http.endpoint):
         # The worker's own client may be in another process, or use another kind of I/O.
-        async with http.io.separate(Connections(endpoint.urls)) as io:
+        async with http.io.separate(Connections()) as io:
             leasing = Http(io, list(endpoint.urls), endpoint.token, http.retry_for)
             try:
                 fate = await _ask(leasing, task, exception, last_attempt)

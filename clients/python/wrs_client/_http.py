@@ -1,9 +1,9 @@
 """Requests to the nodes of a cluster, and the rules for retrying them."""
 
+import collections
 import contextlib
 import contextvars
 import copy
-import functools
 import json
 import logging
 import math
@@ -14,13 +14,11 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any, Literal
 from urllib.parse import quote
 
-import httpx
-
+from ._connections import Address
 from ._endpoint import Endpoint
 from ._errors import RelayError
-from ._io import Io, Lines
+from ._io import Body, Io, NetworkError, Request, Response
 from ._keys import PublisherPool
-from ._request_log import logged_only_at_debug
 from ._responses import ForeignLog, ForeignResponse, refusal, unexpected_body, without_secrets
 from ._segments import check_segment
 from ._upload_rate import UploadRate
@@ -38,8 +36,6 @@ Needs = Literal["json", "success", "data"]
 _encoder = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
 # The total time that the current thread or asyncio task has waited for request slots.
 _slot_seconds = contextvars.ContextVar("wrs_client.slot_seconds", default=0.0)
-# Parsing is slow, and publishers and workers repeat a few URLs.
-_parse_url = functools.lru_cache(maxsize=64)(httpx.URL)
 
 
 class Backoff:
@@ -95,7 +91,7 @@ class Http:
 
     def __init__(self, io: Io, urls: list[str], token: str | None, retry_for: Duration) -> None:
         token = optional(to_text, "token", token)
-        # httpx would retry such a header, and repeat it in its error.
+        # An HTTP library would repeat such a header in its error.
         if token and re.search(r"[^\t -~]", token.strip()):
             raise ValueError("The token can have only printable ASCII characters.")
         self.io = io
@@ -109,11 +105,8 @@ class Http:
         self._upload_rate = UploadRate()
         self._foreign_log = ForeignLog()
         self._expected_warnings: tuple[str, ...] = ()
-        headers = {
-            "User-Agent": "wrs-client-python",
-            **({"Authorization": f"Bearer {token.strip()}"} if token else {}),
-        }
-        self._headers = {url: httpx.Headers({"Host": _parse_url(url).netloc.decode(), **headers}) for url in urls}
+        self._nodes = {url: Address(url) for url in urls}
+        self._authorization = f"Bearer {token.strip()}" if token else None
 
     @property
     def endpoint(self) -> Endpoint:
@@ -154,21 +147,17 @@ class Http:
         url = self._urls[index]
         size, upload_seconds, started_at = 0, 0.0, 0.0
 
-        def build() -> httpx.Request:
+        def build() -> Request:
             nonlocal size, upload_seconds, started_at
             request = self._request(method, url, path + query(), encode() if encode else body, key, timeout)
-            size, upload_seconds, started_at = (
-                len(request.content),
-                request.extensions["upload_seconds"],
-                time.monotonic(),
-            )
+            size, upload_seconds, started_at = len(request.content), request.upload_seconds, time.monotonic()
             return request
 
         try:
             response = await self._send_in_slot(build)
             result = _body(response, method, url + path, needs)
         except Exception as error:
-            is_timeout = isinstance(error, httpx.ReadTimeout | httpx.WriteTimeout)
+            is_timeout = isinstance(error, NetworkError) and error.kind == "timeout"
             if (
                 is_timeout
                 and upload_seconds > 0
@@ -185,15 +174,15 @@ class Http:
                 log.warning("%s %s: %s", method, path, warning)
         return result
 
-    def _send_in_slot(self, build: Callable[[], httpx.Request]) -> Awaitable[httpx.Response]:
+    def _send_in_slot(self, build: Callable[[], Request]) -> Awaitable[Response]:
         """Sends a request when a slot is free, and records the wait."""
         queued_at = time.monotonic()
 
-        def start() -> httpx.Request:
+        def start() -> Request:
             count_wait(time.monotonic() - queued_at)
             return build()
 
-        return logged_only_at_debug(self.io.send(start))
+        return self.io.send(start)
 
     async def _responds(self, url: str, timeout: float) -> bool:
         """Tells a slow link from a silent node. A proxy responds with 5xx for the latter."""
@@ -201,9 +190,9 @@ class Http:
             response = await self._send_in_slot(
                 lambda: self._request("GET", url, "/healthz", None, None, min(timeout, CONNECT_SECONDS))
             )
-        except httpx.RequestError:
+        except NetworkError:
             return False
-        return not response.is_server_error
+        return response.status < 500
 
     async def request(
         self,
@@ -254,36 +243,28 @@ class Http:
         """Starts a streaming response, for a loop that reconnects."""
         index = self._current
         with self._node(index, in_loop=True) as url:
-            lines = await logged_only_at_debug(
-                self.io.open(self._request("GET", url, path, None, None, RESPONSE_SECONDS))
-            )
-            if not lines.response.is_success:
-                raise refusal(lines.response, "GET", url + path)
-        return Frames(lines, url + path, lambda: self._node(index, in_loop=True))
+            response, body = await self.io.open(self._request("GET", url, path, None, None, RESPONSE_SECONDS))
+            if not response.is_success:
+                raise refusal(response._replace(content=await _read_all(body)), "GET", url + path)
+        return Frames(response.status, body, url + path, lambda: self._node(index, in_loop=True))
 
-    def _request(self, method: str, url: str, path: str, body: Any, key: str | None, timeout: float) -> httpx.Request:
+    def _request(self, method: str, url: str, path: str, body: Any, key: str | None, timeout: float) -> Request:
         content = b"" if body is None else body if isinstance(body, Encoded) else to_json(body).encode()
         timeout = min(timeout, self.timeout_max)
         # The last write returns before the upload has ended, so the wait for the response needs that time too.
         with_upload = min(timeout + self._upload_rate.seconds_for(len(content)), self.timeout_max)
-        limits = {"connect": min(timeout, CONNECT_SECONDS), "read": with_upload, "write": with_upload, "pool": timeout}
-        # With a stream, httpx leaves the headers as they are. Completing them is most of the cost of building a request.
-        request = httpx.Request(
-            method,
-            _parse_url(url + path),
-            headers=self._headers[url],
-            stream=httpx.ByteStream(content),
-            extensions={"timeout": limits, "upload_seconds": with_upload - timeout},
-        )
+        node = self._nodes[url]
+        headers = {"User-Agent": "wrs-client-python", "Accept-Encoding": "identity"}
+        if authorization := node.authorization or self._authorization:
+            headers["Authorization"] = authorization
         if body is not None:
-            is_lines = isinstance(body, JsonLines)
-            request.headers["Content-Type"] = "application/x-ndjson" if is_lines else "application/json"
-        if body is not None or request.method in ("POST", "PUT", "PATCH"):
-            request.headers["Content-Length"] = str(len(content))
+            headers["Content-Type"] = "application/x-ndjson" if isinstance(body, JsonLines) else "application/json"
         if key is not None:
-            request.headers["Idempotency-Key"] = key
-        request.read()
-        return request
+            headers["Idempotency-Key"] = key
+        connect_seconds, upload_seconds = min(timeout, CONNECT_SECONDS), with_upload - timeout
+        return Request(
+            method.upper(), node, node.target(path), headers, content, connect_seconds, with_upload, upload_seconds
+        )
 
     @contextlib.contextmanager
     def _node(self, index: int, in_loop: bool) -> Iterator[str]:
@@ -292,10 +273,11 @@ class Http:
         try:
             try:
                 yield url
-            except (httpx.ConnectError, httpx.ConnectTimeout) as error:
-                raise RelayError(f"Cannot connect to {without_secrets(url)}: {error!r}", code="unreachable") from error
-            except httpx.RequestError as error:
-                raise RelayError(f"No response from {without_secrets(url)}: {error!r}", code="no-response") from error
+            except NetworkError as error:
+                details = f"{without_secrets(url)}: {without_secrets(error.text)}"
+                if error.kind == "unreachable":
+                    raise RelayError(f"Cannot connect to {details}", code="unreachable") from None
+                raise RelayError(f"No response from {details}", code="no-response") from None
         except RelayError as error:
             if in_loop and isinstance(error, ForeignResponse):
                 error.in_loop = True
@@ -309,8 +291,13 @@ class Http:
 class Frames:
     """The JSON objects of a streaming response."""
 
-    def __init__(self, lines: Lines, url: str, node: Callable[[], contextlib.AbstractContextManager[str]]) -> None:
-        self._lines = lines
+    def __init__(
+        self, status: int, body: Body, url: str, node: Callable[[], contextlib.AbstractContextManager[str]]
+    ) -> None:
+        self._status = status
+        self._body = body
+        self._lines: collections.deque[bytes] = collections.deque()
+        self._partial_line = bytearray()
         self._url = url
         self._has_read_frame = False
         self.node = node
@@ -318,22 +305,43 @@ class Frames:
 
     async def next(self) -> dict[str, Any]:
         try:
-            frame = dict(json.loads(await self._lines.next() or ""))
+            frame = dict(json.loads((self._lines.popleft() if self._lines else await self._read_line()).decode()))
         except ValueError, TypeError:
             if self._has_read_frame:
                 raise RelayError("The server ended the stream.", code="no-response") from None
-            raise unexpected_body(self._lines.response.status_code, "GET", self._url) from None
+            raise unexpected_body(self._status, "GET", self._url) from None
         # A gateway's own JSON, such as {"status":"ok"}, is neither an event nor a message.
         if not self._has_read_frame and "event" not in frame and "type" not in frame:
-            raise unexpected_body(self._lines.response.status_code, "GET", self._url)
+            raise unexpected_body(self._status, "GET", self._url)
         self._has_read_frame = True
         return frame
 
     async def interrupt(self) -> None:
-        await self._lines.interrupt()
+        await self._body.interrupt()
 
     async def close(self) -> None:
-        await self._lines.close()
+        await self._body.close()
+
+    async def _read_line(self) -> bytes:
+        """Keeps the further lines that have arrived. At the end of the body, this returns the rest."""
+        while True:
+            received = await self._body.read()
+            self._partial_line += received
+            if not received or b"\n" in received:
+                *lines, rest = bytes(self._partial_line).split(b"\n")
+                self._partial_line = bytearray(rest if lines else b"")
+                self._lines.extend(lines[1:])
+                return lines[0] if lines else rest
+
+
+async def _read_all(body: Body) -> bytes:
+    content = bytearray()
+    try:
+        while received := await body.read():
+            content += received
+    finally:
+        await body.close()
+    return bytes(content)
 
 
 def count_wait(seconds: float) -> None:
@@ -346,8 +354,8 @@ def _request_clock() -> float:
     return time.monotonic() - _slot_seconds.get()
 
 
-def _body(response: httpx.Response, method: str, url: str, needs: Needs) -> Any:
-    status = response.status_code
+def _body(response: Response, method: str, url: str, needs: Needs) -> Any:
+    status = response.status
     if not response.is_success:
         raise refusal(response, method, url)
     if needs == "json" and (status == 204 or method.upper() == "HEAD"):

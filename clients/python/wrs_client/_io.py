@@ -4,19 +4,56 @@ The logic is written once, as coroutines that await nothing but these interfaces
 event loop. `_io_blocking` implements them with blocking calls, so there a coroutine never suspends and needs no event loop.
 """
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Protocol
+from dataclasses import dataclass
+from typing import Any, Literal, NamedTuple, Protocol
 
-import httpx
-
-from ._connections import Connections
+from ._connections import Address, Connections
 
 # The requests in flight, each of which needs a connection. Further ones wait.
 REQUESTS_MAX = 16
 
 OnEnd = Callable[[BaseException | None], None]
 """Called exactly once, with the exception that has ended a job."""
+
+
+@dataclass(slots=True)
+class Request:
+    method: str
+    node: Address
+    target: str
+    headers: dict[str, str]
+    content: bytes
+    connect_seconds: float
+    silent_seconds: float
+    """How long the upload, and each wait for a part of the response, may take."""
+    upload_seconds: float
+    """The part of `silent_seconds` that is allowed for the size of the content."""
+
+
+class Response(NamedTuple):
+    status: int
+    headers: Mapping[str, str]
+    """Their names are case-insensitive."""
+    content: bytes
+
+    @property
+    def is_success(self) -> bool:
+        return 200 <= self.status < 300
+
+
+class NetworkError(Exception):
+    """A request has no complete response. Only with the kind `unreachable` is it certain that nothing was sent."""
+
+    def __init__(self, kind: Literal["unreachable", "timeout", "broken"], text: str = "") -> None:
+        super().__init__(kind, text)
+        self.kind, self.text = kind, text
+
+    @classmethod
+    def of(cls, error: Exception, kind: Literal["unreachable", "timeout", "broken"]) -> NetworkError:
+        """The library's error is not kept as a cause, because it can hold the request with its token."""
+        return cls(kind, f"{type(error).__name__}: {error}".removesuffix(": "))
 
 
 class Flag(Protocol):
@@ -37,24 +74,24 @@ class Signal(Protocol):
         """Returns false if the time has passed. Only then may the caller wait again."""
 
 
-class Lines(Protocol):
-    """A streaming response. Unless it is a success, its body has been read."""
+class Body(Protocol):
+    """The body of a streaming response."""
 
-    response: httpx.Response
-
-    async def next(self) -> str | None: ...
+    async def read(self) -> bytes:
+        """Returns what has arrived, or nothing at the end."""
 
     async def interrupt(self) -> None:
-        """Makes a `next` that is running in another thread or task fail. That reader then calls `close`."""
+        """Makes a `read` that is running in another thread or task fail. That reader then calls `close`."""
 
     async def close(self) -> None: ...
 
 
 class Io(Protocol):
-    async def send(self, build: Callable[[], httpx.Request]) -> httpx.Response:
+    async def send(self, build: Callable[[], Request]) -> Response:
         """Builds the request when its turn has come."""
 
-    async def open(self, request: httpx.Request) -> Lines: ...
+    async def open(self, request: Request) -> tuple[Response, Body]:
+        """The response has no content. The caller must close the body."""
 
     async def sleep(self, seconds: float) -> None: ...
 

@@ -3,12 +3,13 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-import httpx
+from ._connections import Connections, import_transport
+from ._io import REQUESTS_MAX, Body, OnEnd, Request, Response
 
-from ._connections import Clients, Connections
-from ._io import REQUESTS_MAX, OnEnd
+if TYPE_CHECKING:
+    from ._transport_aiohttp import Transport
 
 # An event loop keeps only weak references to its tasks.
 _jobs: set[asyncio.Task[Any]] = set()
@@ -60,74 +61,38 @@ class _Signal:
         return self._is_set
 
 
-class _Lines:
-    def __init__(self, response: httpx.Response) -> None:
-        self.response = response
-        self._lines = response.aiter_lines()
-
-    async def next(self) -> str | None:
-        return await anext(self._lines, None)
-
-    async def interrupt(self) -> None:
-        await self.response.aclose()
-
-    async def close(self) -> None:
-        await self.response.aclose()
-
-
 class _Pool:
-    def __init__(self, connections: Connections) -> None:
-        self._clients = Clients(lambda: httpx.AsyncClient(**connections.httpx_options))
-        # Closing the pool must end the streaming responses, so they have a client that is never lent.
-        self._streaming: httpx.AsyncClient | None = None
+    def __init__(self, transport: Transport) -> None:
+        self.transport = transport
         self.slots = asyncio.Semaphore(REQUESTS_MAX)
         self.local: Any = None
+        self.is_closed = False
         self.lifetime = self._close_with_loop()
-
-    async def send(self, request: httpx.Request) -> httpx.Response:
-        # A cancellation here is harmless. After the request, it would lose the response.
-        await self._close_expired()
-        client = self._clients.take()
-        try:
-            return await client.send(request)
-        finally:
-            self._clients.put(client)
-            if self._clients.is_closed:
-                await self._close_expired()
-
-    async def open(self, request: httpx.Request) -> httpx.Response:
-        self._streaming = self._streaming or self._clients.take()
-        return await self._streaming.send(request, stream=True)
-
-    async def _close_expired(self) -> None:
-        for client in self._clients.take_expired():
-            await client.aclose()
 
     async def _close_with_loop(self) -> AsyncGenerator[None]:
         """A loop closes its unfinished generators when it shuts down. asyncio has no other hook for that."""
         try:
             yield
         finally:
-            self._clients.is_closed = True
-            if self._streaming:
-                self._clients.put(self._streaming)
-            await self._close_expired()
+            self.is_closed = True
+            await self.transport.close()
 
 
 class AsyncIo:
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
+        self._create_transport: type[Transport] = import_transport("._transport_aiohttp").Transport
         # A connection works only in the loop that has opened it.
         self._pools: dict[asyncio.AbstractEventLoop, _Pool] = {}
 
     async def _pool(self) -> _Pool:
         self._connections.check_open()
         loop = asyncio.get_running_loop()
-        if (pool := self._pools.get(loop)) is None:
+        if (pool := self._pools.get(loop)) is None or pool.is_closed:
             for other in list(self._pools):
                 if other.is_closed():
                     self._pools.pop(other, None)
-            pool = self._pools[loop] = _Pool(self._connections)
+            pool = self._pools[loop] = _Pool(self._create_transport(self._connections))
             await anext(pool.lifetime)
         return pool
 
@@ -135,20 +100,17 @@ class AsyncIo:
         if pool := self._pools.pop(asyncio.get_running_loop(), None):
             await pool.lifetime.aclose()
 
-    async def send(self, build: Callable[[], httpx.Request]) -> httpx.Response:
-        pool = await self._pool()
-        async with pool.slots:
-            self._connections.check_open()
-            return await pool.send(build())
+    async def send(self, build: Callable[[], Request]) -> Response:
+        while True:
+            pool = await self._pool()
+            async with pool.slots:
+                # The client may have been closed, and even opened again, during the wait.
+                self._connections.check_open()
+                if not pool.is_closed:
+                    return await pool.transport.send(build())
 
-    async def open(self, request: httpx.Request) -> _Lines:
-        response = await (await self._pool()).open(request)
-        if not response.is_success:
-            try:
-                await response.aread()
-            finally:
-                await response.aclose()
-        return _Lines(response)
+    async def open(self, request: Request) -> tuple[Response, Body]:
+        return await (await self._pool()).transport.open(request)
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)

@@ -3,17 +3,17 @@
 import contextlib
 import os
 import queue
-import socket
 import sys
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-import httpx
+from ._connections import Connections, import_transport
+from ._io import REQUESTS_MAX, Body, OnEnd, Request, Response
 
-from ._connections import Clients, Connections
-from ._io import REQUESTS_MAX, OnEnd
+if TYPE_CHECKING:
+    from ._transport_urllib3 import Transport
 
 
 def run[T](coroutine: Coroutine[Any, Any, T]) -> T:
@@ -72,24 +72,6 @@ def _gevent_thread() -> int | None:
     return monkey.get_original("_thread", "get_ident")() if monkey and monkey.is_module_patched("threading") else None
 
 
-class _Lines:
-    def __init__(self, response: httpx.Response) -> None:
-        self.response = response
-        self._lines = response.iter_lines()
-
-    async def next(self) -> str | None:
-        return next(self._lines, None)
-
-    async def interrupt(self) -> None:
-        # Closing a socket does not wake a thread that reads from it. After the response has ended, other requests may use the socket.
-        if not self.response.is_closed:
-            with contextlib.suppress(OSError):
-                self.response.extensions["network_stream"].get_extra_info("socket").shutdown(socket.SHUT_RDWR)
-
-    async def close(self) -> None:
-        self.response.close()
-
-
 class _Slots:
     """A semaphore. That of `threading` is written in Python, and adds much to the cost of a request when threads compete for it."""
 
@@ -106,39 +88,10 @@ class _Slots:
 
 
 class _Pool:
-    def __init__(self, connections: Connections, is_limited: bool) -> None:
-        self._clients = Clients(lambda: httpx.Client(**connections.httpx_options))
-        # Closing the pool must end the streaming responses, so they have a client that is never lent.
-        self._streaming: httpx.Client | None = None
-        self._creating = threading.Lock()
+    def __init__(self, transport: Transport, is_limited: bool) -> None:
+        self.transport = transport
         self.local: dict[int | None, Any] = {}
         self.slots = _Slots(REQUESTS_MAX) if is_limited else contextlib.nullcontext()
-
-    def send(self, request: httpx.Request) -> httpx.Response:
-        self._close_expired()
-        client = self._clients.take()
-        try:
-            return client.send(request)
-        finally:
-            self._clients.put(client)
-            if self._clients.is_closed:
-                self._close_expired()
-
-    def open(self, request: httpx.Request) -> httpx.Response:
-        with self._creating:
-            self._streaming = self._streaming or self._clients.take()
-        return self._streaming.send(request, stream=True)
-
-    def close(self) -> None:
-        """A client that is in use is closed when it returns."""
-        self._clients.is_closed = True
-        if self._streaming:
-            self._clients.put(self._streaming)
-        self._close_expired()
-
-    def _close_expired(self) -> None:
-        for client in self._clients.take_expired():
-            client.close()
 
 
 class BlockingIo:
@@ -147,33 +100,28 @@ class BlockingIo:
     def __init__(self, connections: Connections, *, is_limited: bool = True) -> None:
         self._connections = connections
         self._is_limited = is_limited
+        self._create_transport: type[Transport] = import_transport("._transport_urllib3").Transport
         # By process id, because a forked child must use neither its parent's sockets nor its locks.
         self._pools: dict[int, _Pool] = {}
 
     def _pool(self) -> _Pool:
         self._connections.check_open()
         return self._pools.get(os.getpid()) or self._pools.setdefault(
-            os.getpid(), _Pool(self._connections, self._is_limited)
+            os.getpid(), _Pool(self._create_transport(self._connections), self._is_limited)
         )
 
     def close(self) -> None:
         if pool := self._pools.pop(os.getpid(), None):
-            pool.close()
+            pool.transport.close()
 
-    async def send(self, build: Callable[[], httpx.Request]) -> httpx.Response:
+    async def send(self, build: Callable[[], Request]) -> Response:
         pool = self._pool()
         with pool.slots:
             self._connections.check_open()
-            return pool.send(build())
+            return pool.transport.send(build())
 
-    async def open(self, request: httpx.Request) -> _Lines:
-        response = self._pool().open(request)
-        if not response.is_success:
-            try:
-                response.read()
-            finally:
-                response.close()
-        return _Lines(response)
+    async def open(self, request: Request) -> tuple[Response, Body]:
+        return self._pool().transport.open(request)
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251

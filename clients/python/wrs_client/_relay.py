@@ -83,7 +83,7 @@ class AsyncRelay(Client):
 
     def __init__(self, url: str | Sequence[str], token: str | None = None, *, retry_for: Duration = 30) -> None:
         urls = node_urls(url)
-        self._connections = Connections(urls)
+        self._connections = Connections()
         self._io = AsyncIo(self._connections)
         super().__init__(Http(self._io, urls, token, retry_for))
 

@@ -6,9 +6,8 @@ import re
 import time
 from typing import Any
 
-import httpx
-
 from ._errors import RelayError
+from ._io import Response
 
 # A loop retries every few seconds, and a worker has one for each lease.
 REPEAT_WARNING_SECONDS = 60
@@ -42,13 +41,13 @@ def _describe_foreign(status: int, method: str, url: str) -> str:
     return f"The response {status} to {method} {without_secrets(url)} is not from wrs"
 
 
-def refusal(response: httpx.Response, method: str, url: str) -> RelayError:
+def refusal(response: Response, method: str, url: str) -> RelayError:
     """The error for a response without success."""
     try:
         problem = dict(json.loads(response.content))
     except ValueError, TypeError:
         problem = {}
-    status, headers = response.status_code, response.headers
+    status, headers = response.status, response.headers
     message, code = _text(problem.get("message")), _text(problem.get("code"))
     retry_after = int(header) if (header := headers.get("retry-after", "")).isdecimal() else 0
     # Every release sends both, but not always a `code`. The JSON of a gateway often has one of the two.

@@ -24,7 +24,7 @@ const USAGE = `usage: node tests/interop/model/main.mjs [OPTION...] SEED|FIRST..
   --keep-going       continue after a failure
   --trace            print each step, fault and warning
 
-END is not included. PYTHON names an interpreter that has httpx.`;
+END is not included. PYTHON names an interpreter that has the Python package's dependencies.`;
 
 // A shorter plan that does not settle costs this much of the time for shrinking.
 const SHRINK_HEAL_MS_MAX = 5000;

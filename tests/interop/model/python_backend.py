@@ -5,7 +5,6 @@ Each line of standard input is a call, and each line of standard output is a res
 
 import asyncio
 import collections
-import functools
 import json
 import logging
 import os
@@ -15,7 +14,6 @@ import time
 from typing import Any
 
 import fast_clock
-import httpx
 from wrs_client import AsyncRelay, Relay, RelayError, Task
 
 Fields = dict[str, Any]
@@ -193,8 +191,6 @@ class AsyncBackend:
 
 def main() -> None:
     fast_clock.install()
-    # Each client would load the certificates again, which takes longer than the rest of a seed.
-    httpx.create_ssl_context = functools.cache(httpx.create_ssl_context)
     logging.getLogger("wrs_client").addHandler(LogHandler())
     loop = fast_clock.new_event_loop()
     threading.Thread(target=loop.run_forever, daemon=True).start()

@@ -18,6 +18,7 @@ from django.tasks import signals
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
 from django.test import SimpleTestCase, override_settings
 from django.utils import timezone
+from mock_network import mock_network
 from site_tasks import (
     Refused,
     count_down,
@@ -30,6 +31,7 @@ from site_tasks import (
 )
 from support import PATIENCE, Process, until, working
 from wrs_client import Nack, Relay, RelayError
+from wrs_client._transport_urllib3 import Transport
 from wrs_client.django._handler import Handler
 from wrs_client.django._invocation import read_invocation
 from wrs_client.django.testing import run_tasks, task_server
@@ -52,7 +54,7 @@ def with_options(**options):
 @pytest.mark.parametrize("status", [200, 400, 404])
 def test_the_response_of_a_proxy_is_no_missing_result(status):
     result = echo.enqueue()
-    with respx.mock, pytest.raises(RelayError, match="is not from wrs"):
+    with mock_network(), pytest.raises(RelayError, match="is not from wrs"):
         respx.get().respond(status)
         echo.get_result(result.id)
 
@@ -104,12 +106,13 @@ def test_retry_for_limits_the_wait_for_a_server(is_hung, monkeypatch):
     # Without the option, a caller would outlast the test.
     monkeypatch.setattr("wrs_client.django._backend.RETRY_SECONDS", 3600)
     monkeypatch.setattr("wrs_client.django._backend.TIMEOUT_SECONDS_MIN", 0)
-    timeouts, send = [], httpx.Client.send
-    monkeypatch.setattr(
-        httpx.Client,
-        "send",
-        lambda client, request: timeouts.extend(request.extensions["timeout"].values()) or send(client, request),
-    )
+    timeouts, send = [], Transport.send
+
+    def record(transport, request):
+        timeouts.extend([request.connect_seconds, request.silent_seconds])
+        return send(transport, request)
+
+    monkeypatch.setattr(Transport, "send", record)
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         if is_hung:

@@ -16,6 +16,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import IntegrityError, OperationalError, connections, transaction
 from django.test import TestCase
 from django.utils import timezone
+from mock_network import mock_network
 from site_tasks import Refused, count_down, echo
 from support import tasks, until
 from wrs_client import RelayError
@@ -170,7 +171,7 @@ def test_a_commit_that_django_refuses_leaves_the_task_in_its_transaction(states)
 def test_the_success_of_a_proxy_is_no_cancellation(caplog):
     with contextlib.ExitStack() as stack, rolled_back():
         echo.enqueue()
-        stack.enter_context(respx.mock)
+        stack.enter_context(mock_network())
         respx.post().respond(200)
     assert "Cannot cancel 1 tasks" in caplog.text
 
@@ -294,7 +295,7 @@ def test_an_outage_at_the_commit_costs_one_request_and_loses_no_task(states, mon
 def test_the_error_of_a_proxy_does_not_end_the_holding_of_tasks(states, status):
     _transactions.check_token.cache_clear()
     with transaction.atomic():
-        with respx.mock, pytest.raises(RelayError, match="is not from wrs"):
+        with mock_network(), pytest.raises(RelayError, match="is not from wrs"):
             respx.post().respond(status)
             echo.enqueue()
         echo.enqueue()

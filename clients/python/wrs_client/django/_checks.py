@@ -4,10 +4,10 @@ import sys
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-import httpx
 from django.apps import apps
 from django.core import checks
 
+from .._connections import Address
 from .._http import node_urls
 from .._work.options import signature_of
 from ._invocation import QUEUE_NAME, import_task
@@ -47,8 +47,8 @@ def connection_problems(options: Mapping[str, Any]) -> Iterator[str]:
 
 def _are_urls(value: Any) -> bool:
     try:
-        return all(httpx.URL(url).host for url in node_urls(value))
-    except ValueError, TypeError, AttributeError, httpx.InvalidURL:
+        return all(map(Address, node_urls(value)))
+    except ValueError, TypeError, AttributeError:
         return False
 
 
