@@ -224,7 +224,7 @@ impl Encoder {
     /// Encodes the report that messages are missing. Returns `None` if the encoding has none.
     pub(crate) fn gap(&self, channel: ChannelId, encoding: Encoding, gap: Gap) -> Option<Bytes> {
         if !encoding.is_tagged() {
-            let fields = NoteFields { evicted: 0, translated: gap.translated };
+            let fields = NoteFields { translated: gap.translated, ..NoteFields::default() };
             return encoding.note_with(Note::Gap(gap.cursor, gap.lost), None, fields);
         }
         let mut object = BytesMut::new();

@@ -4,6 +4,7 @@
 //! each of its lines becomes a `data` line. A text that an event stream would alter is sent as JSON.
 
 use std::fmt::Write;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -34,10 +35,6 @@ pub(crate) fn put_quoted(out: &mut BytesMut, text: &[u8]) {
     out.extend_from_slice(b"]\n");
 }
 
-/// The first message for a send-only client on a channel with a history. It gets no cursor, but needs to know that publishes can be
-/// confirmed and retried.
-pub(crate) const OPEN_FOR_PUBLISHER: &[u8] = br#"!open {"cursor":null,"resume":"new","lost":0,"history":true}"#;
-
 /// The heartbeat on a WebSocket with many channels.
 pub(crate) const TAGGED_BEAT: &[u8] = br#"{"event":"beat"}"#;
 
@@ -61,6 +58,10 @@ pub(crate) struct NoteFields {
     pub(crate) evicted: u64,
     /// See [`Gap::translated`](crate::base::cursor::Gap::translated).
     pub(crate) translated: Option<Cursor>,
+    /// Tells a send-only client, which gets no cursor, that the channel has a history. Its publishes can then be confirmed and retried.
+    pub(crate) has_history: bool,
+    /// The interval between heartbeats, from which a client knows how much silence means that its connection is dead.
+    pub(crate) heartbeat: Option<Duration>,
 }
 
 impl Note {
@@ -93,6 +94,12 @@ impl Note {
         }
         if let Some(cursor) = fields.translated {
             put(out, format_args!(",\"translated\":\"{cursor}\""));
+        }
+        if fields.has_history {
+            out.extend_from_slice(b",\"history\":true");
+        }
+        if let Some(interval) = fields.heartbeat {
+            put(out, format_args!(",\"heartbeat\":{}", interval.as_millis()));
         }
     }
 
@@ -317,7 +324,7 @@ mod tests {
     use crate::codec::meta::MetaRef;
     use crate::codec::object::Message;
 
-    const NO_FIELDS: NoteFields = NoteFields { evicted: 0, translated: None };
+    const NO_FIELDS: NoteFields = NoteFields { evicted: 0, translated: None, has_history: false, heartbeat: None };
 
     /// A message without a name or other metadata.
     fn plain(body: DeliveredMessage<'_>) -> Message<'_> {

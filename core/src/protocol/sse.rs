@@ -14,6 +14,7 @@ use crate::base::cursor::Cursor;
 use crate::base::id::ConnId;
 use crate::broker::bus::interface::{AdapterId, Admitted, Key, Notification, Sink};
 use crate::codec::encoding::Encoding;
+use crate::codec::events::NoteFields;
 use crate::codec::frame::CloseCode;
 use crate::transport::{ClientInfo, ClientOptions};
 
@@ -78,7 +79,8 @@ impl Streams {
         let (conn, from, Options { encoding, heartbeat_events }) =
             (handshake.stream.conn(), admitted.request().from, handshake.options);
         streaming::send_head(io, handshake.stream, encoding, admitted.client(), admitted.start());
-        streaming::send_open(io, conn, encoding, Some(&admitted));
+        let heartbeat = heartbeat_events.then(|| streaming::heartbeat_interval(io, conn));
+        streaming::send_open(io, conn, encoding, Some(&admitted), NoteFields { heartbeat, ..NoteFields::default() });
         let (sender, replay) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, encoding });
         let client = ClientInfo { adapter: ID, sender, from };
         io.conns().start_client(

@@ -36,6 +36,12 @@ pub(super) fn retry_millis(io: &mut Io, conn: ConnId) -> u64 {
     chosen.unwrap_or_else(|| RETRY_MILLIS.0 + io.cx.env.random.bits() % (RETRY_MILLIS.1 - RETRY_MILLIS.0 + 1))
 }
 
+/// The interval between the heartbeats of a streaming response.
+pub(super) fn heartbeat_interval(io: &mut Io, conn: ConnId) -> Duration {
+    let chosen = io.transport.response_options().timing(conn).heartbeat_seconds;
+    chosen.map_or(io.cx.config.beat_interval, |seconds| Duration::from_secs(seconds.get().into()))
+}
+
 /// Sends a control message, if the encoding has them.
 fn send_note(io: &mut Io, conn: ConnId, encoding: Encoding, note: Note) {
     if let Some(bytes) = encoding.note(note, Some(retry_millis(io, conn))) {
@@ -44,10 +50,17 @@ fn send_note(io: &mut Io, conn: ConnId, encoding: Encoding, note: Note) {
 }
 
 /// Tells a subscriber where its messages start. One that the broker has not `admitted` gets only new ones.
-pub(super) fn send_open(io: &mut Io, conn: ConnId, encoding: Encoding, admitted: Option<&Admitted>) {
+/// `fields` has what the transport adds.
+pub(super) fn send_open(
+    io: &mut Io,
+    conn: ConnId,
+    encoding: Encoding,
+    admitted: Option<&Admitted>,
+    fields: NoteFields,
+) {
     let (cursor, resume) = admitted.and_then(Admitted::start).unzip();
     let evicted = admitted.zip(cursor).map_or(0, |(admitted, cursor)| admitted.request().since.evicted_before(cursor));
-    let fields = NoteFields { evicted, translated: admitted.and_then(Admitted::translated) };
+    let fields = NoteFields { evicted, translated: admitted.and_then(Admitted::translated), ..fields };
     let note = Note::Open(cursor, resume.unwrap_or(Resume::New));
     if let Some(bytes) = encoding.note_with(note, Some(retry_millis(io, conn)), fields) {
         io.conns().send(conn, bytes);

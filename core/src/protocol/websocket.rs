@@ -17,8 +17,8 @@ use crate::base::id::ConnId;
 use crate::broker::bus::interface::{AdapterId, Admitted, Key, Notification, Sink};
 use crate::broker::router::NewMessage;
 use crate::codec::encoding::Encoding;
-use crate::codec::events::OPEN_FOR_PUBLISHER;
-use crate::codec::frame::{CloseCode, text_frame};
+use crate::codec::events::NoteFields;
+use crate::codec::frame::CloseCode;
 use crate::codec::handshake;
 use crate::codec::handshake::DeflateParameters;
 use crate::codec::meta::MetaRef;
@@ -87,12 +87,12 @@ impl WebSockets {
             add_headers(&mut head, &format!("WRS-Cursor: {cursor}\r\nWRS-Resume: {}", resume.as_str()));
         }
         io.conns().send(conn, head.freeze());
-        let has_history =
-            || channel(io.broker, admitted.request().grant.channel()).is_ok_and(|channel| channel.history.is_some());
-        if encoding == Encoding::Numbered && !permissions.receive && has_history() {
-            io.conns().send(conn, text_frame(OPEN_FOR_PUBLISHER));
-        } else if encoding != Encoding::Frames {
-            streaming::send_open(io, conn, encoding, Some(&admitted));
+        if encoding != Encoding::Frames {
+            let has_history = !permissions.receive
+                && channel(io.broker, admitted.request().grant.channel())
+                    .is_ok_and(|channel| channel.history.is_some());
+            let fields = NoteFields { has_history, heartbeat: io.cx.config.ping_interval, ..NoteFields::default() };
+            streaming::send_open(io, conn, encoding, (!has_history).then_some(&admitted), fields);
         }
         let (sender, replay) = io.broker.activate(&mut io.cx, ID, admitted, Sink::Direct { conn, encoding });
         let client = ClientInfo { adapter: ID, sender, from };

@@ -22,6 +22,9 @@ pub(super) struct Hello<'a> {
     /// `strict`, if the client has asked for that and all nodes support it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) keys: Option<&'static str>,
+    /// The milliseconds between heartbeats, if the client has asked for them with `beat`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) heartbeat: Option<u64>,
 }
 
 /// Where a subscription starts.
@@ -299,7 +302,9 @@ mod tests {
     #[test]
     fn events_match_the_examples_of_the_manual() {
         let id = |text| serde_json::from_str::<&RawValue>(text).unwrap();
-        let hello = |user, expires| Event::Hello(Hello { client: "8c1f".to_owned(), user, expires, keys: None });
+        let hello = |user, expires| {
+            Event::Hello(Hello { client: "8c1f".to_owned(), user, expires, keys: None, heartbeat: None })
+        };
         let start = Start::new(Since::Cursor(cursor(183)), Some((cursor(183), Resume::Exact)));
         for (event, expected) in [
             (

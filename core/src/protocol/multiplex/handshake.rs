@@ -1,6 +1,7 @@
 //! The start of a multiplexed connection, from its admission to its first operations.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use bytes::BytesMut;
 
@@ -126,7 +127,7 @@ impl Session<'_, '_> {
         if let Some(problem) = rejection {
             return self.reject(&problem);
         }
-        self.greet(self.io.is_too_late(conn));
+        self.greet(self.io.cx.config.ping_interval.filter(|_| heartbeat_events), self.io.is_too_late(conn));
     }
 
     fn open_socket(&mut self) {
@@ -134,11 +135,11 @@ impl Session<'_, '_> {
             ClientOptions { heartbeat_events: true, sends_documents: true, is_anonymous: true, ..Default::default() };
         self.io.conns().start_raw(self.client.info, options);
         // A client that has closed its sending side already is still served.
-        self.greet(self.io.cx.is_draining());
+        self.greet(None, self.io.cx.is_draining());
     }
 
-    fn greet(&mut self, is_too_late: bool) {
-        let hello = self.client.format.encode_event(&Event::Hello(self.client.hello()));
+    fn greet(&mut self, heartbeat: Option<Duration>, is_too_late: bool) {
+        let hello = self.client.format.encode_event(&Event::Hello(self.client.hello(heartbeat)));
         if !hello.is_empty() {
             self.send_encoded(hello);
         }

@@ -141,13 +141,14 @@ impl Client {
         }
     }
 
-    pub(super) fn hello(&self) -> Hello<'_> {
+    pub(super) fn hello(&self, heartbeat: Option<Duration>) -> Hello<'_> {
         let identity = self.principal.identity();
         Hello {
             client: self.info.sender.client.to_string(),
             user: identity.map(|identity| &**identity.user()),
             expires: identity.map(|identity| identity.expires()),
             keys: self.wants_strict_keys.then_some("strict"),
+            heartbeat: heartbeat.and_then(|interval| interval.as_millis().try_into().ok()),
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::{Admitted, Key, Sink};
 use crate::broker::ephemeral::{EphemeralMessage, SubscribeEphemeral};
 use crate::codec::encoding::Encoding;
+use crate::codec::events::NoteFields;
 use crate::codec::frame::CloseCode;
 use crate::protocol::adapter::Adapter;
 use crate::protocol::io::Io;
@@ -49,7 +50,7 @@ impl Watchers {
     /// Sends the `open` event once a subscription is confirmed, if it is a watcher's.
     pub(super) fn on_subscribed(&self, io: &mut Io, key: Key) {
         if let Some(watcher) = self.0.get(&key) {
-            streaming::send_open(io, watcher.conn, watcher.request.encoding, None);
+            streaming::send_open(io, watcher.conn, watcher.request.encoding, None, NoteFields::default());
         }
     }
 

@@ -574,3 +574,16 @@ fn heartbeats_are_visible_on_request() {
     app.wait(Duration::from_millis(1_100));
     assert_eq!((app.frames(&mut plain).len(), &app.frames(&mut beating)[1..]), (1, &[json!({"event": "beat"})][..]));
 }
+
+#[test]
+fn hello_announces_the_interval_of_visible_heartbeats() {
+    for (interval, target, expected) in [
+        ("1500ms", "/connect?beat=true", Some(json!(1_500))),
+        ("1500ms", "/connect", None),
+        ("0", "/connect?beat=true", None),
+    ] {
+        let mut app = start(&[&format!("WRS_PING_INTERVAL={interval}")]);
+        let mut socket = app.socket(target, API_TOKEN);
+        assert_eq!(app.frames(&mut socket)[0].get("heartbeat"), expected.as_ref(), "{interval} {target}");
+    }
+}

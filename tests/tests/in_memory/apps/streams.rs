@@ -67,6 +67,21 @@ fn a_subscriber_chooses_its_heartbeat_interval() {
 }
 
 #[test]
+fn an_event_stream_announces_the_interval_of_visible_heartbeats() {
+    let mut app = start(&["WRS_PING_INTERVAL=2s"]);
+    for target in EVENT_STREAMS {
+        for (query, expected) in
+            [("beat", Some("25000")), ("beat&heartbeat=2500", Some("2000")), ("heartbeat=4s", None)]
+        {
+            let conn = app.send("GET", &format!("{target}{query}"), API_TOKEN, "", "");
+            let open = received(&app, conn);
+            let announced = open.split_once("\"heartbeat\":").and_then(|(_, rest)| rest.split([',', '}']).next());
+            assert!(open.contains("wrs.open") && announced == expected, "{target}{query}: {open}");
+        }
+    }
+}
+
+#[test]
 fn the_chosen_retry_is_in_the_first_event_the_last_and_a_refusal() {
     let mut app = start(&["WRS_MAX_CLIENTS=4"]);
     let delays = |app: &App, conn| -> Vec<String> {

@@ -3,6 +3,8 @@
 //! `frames.json` has the result, and `tests/interop/test_frames.py` sends each sample to each client. A new variant of [`Note`], [`Event`] or
 //! [`PublishError`] does not compile until it has a sample here. `WRS_REWRITE=1` regenerates the file.
 
+use std::time::Duration;
+
 use bytes::{Bytes, BytesMut};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
@@ -14,7 +16,7 @@ use crate::base::cursor::{Gap, Resume, Since};
 use crate::base::error_code::ErrorCode;
 use crate::broker::bus::delivery::encode_refusal;
 use crate::codec::encoding::{Encoder, Encoding, EventFormat, HistoryPosition};
-use crate::codec::events::{Note, NoteFields, OPEN_FOR_PUBLISHER, TAGGED_BEAT};
+use crate::codec::events::{Note, NoteFields, TAGGED_BEAT};
 use crate::codec::frame::{self, OpCode, text_frame};
 use crate::codec::meta::MetaRef;
 use crate::codec::object::{self, Label};
@@ -32,6 +34,7 @@ use crate::protocol::multiplex::fixtures::{cursor, id};
 const CHANNEL: &str = "room:42";
 const WILDCARD: &str = "room:*";
 const TIME: u64 = 1_798_190_000_123;
+const HEARTBEAT: Option<Duration> = Some(Duration::from_secs(30));
 
 /// Lists the variants of an enum, each with a value that is named after it. The compiler checks that none is missing.
 macro_rules! samples {
@@ -53,7 +56,7 @@ fn notes(encoding: Encoding) -> Samples {
         Beat,
         Close(1001),
     );
-    let fields = NoteFields { evicted: 1, translated: Some(cursor(1)) };
+    let fields = NoteFields { evicted: 1, translated: Some(cursor(1)), ..NoteFields::default() };
     let encode = |(name, note): (&str, Note)| {
         let with_fields =
             encoding.note_with(note, None, fields).filter(|_| matches!(note, Note::Open(..) | Note::Gap(..)));
@@ -129,10 +132,12 @@ fn single_channel(encoding: Encoding) -> Value {
     if !encoding.is_stream() {
         samples.extend(refusals(encoding));
     }
+    let fields = NoteFields { heartbeat: HEARTBEAT, ..NoteFields::default() };
     if encoding == Encoding::Numbered {
-        samples.push(("Open for a publisher".to_owned(), text_frame(OPEN_FOR_PUBLISHER)));
+        let open = encoding.note_with(Note::Open(None, Resume::New), None, NoteFields { has_history: true, ..fields });
+        samples.push(("Open for a publisher".to_owned(), open.unwrap()));
     }
-    let opening = encoding.note(Note::Open(Some(cursor(1)), Resume::New), None);
+    let opening = encoding.note_with(Note::Open(Some(cursor(1)), Resume::New), None, fields);
     scenario(CHANNEL, opening.as_slice(), samples, &encode(text_frame(b"last"), 8), !encoding.is_stream())
 }
 
@@ -140,8 +145,13 @@ fn multiplexed(format: &'static Format, channel: &str) -> Value {
     let (is_socket, is_sse) = (*format == websocket::FORMAT, *format == sse::FORMAT);
     let raw = |json| serde_json::from_str::<&RawValue>(json).unwrap();
     let (unknown_id, encoding) = (raw("99"), format.behavior.encoding(false));
-    let hello =
-        || Hello { client: "8c1f".to_owned(), user: Some("ada"), expires: Some(4_000_000_000), keys: Some("strict") };
+    let hello = || Hello {
+        client: "8c1f".to_owned(),
+        user: Some("ada"),
+        expires: Some(4_000_000_000),
+        keys: Some("strict"),
+        heartbeat: Some(30_000),
+    };
     let start = || Start::new(Since::Now, (channel == CHANNEL).then_some((cursor(1), Resume::New)));
     let results = || vec![ChannelResult { channel, start: Some(start()), failure: None }];
     let member = Member { user: "bob".to_owned(), info: Some(r#"{"name":"Bob"}"#.to_owned()) };

@@ -55,7 +55,11 @@ impl Behavior for Sse {
             start: outcome.as_ref().ok().cloned(),
             failure: outcome.as_ref().err().map(Failure::new),
         });
-        self.put_event(out, &Event::OpenAll { hello: session.client.hello(), channels: channels.collect() });
+        let heartbeat = opening
+            .request()
+            .heartbeat_events
+            .then(|| streaming::heartbeat_interval(session.io, session.client.conn()));
+        self.put_event(out, &Event::OpenAll { hello: session.client.hello(heartbeat), channels: channels.collect() });
     }
 
     fn close(&self, io: &mut Io, client: &Client, code: CloseCode, _: &str) {

@@ -128,7 +128,7 @@ pub(in super::super) trait Behavior: Debug + Sync + RefUnwindSafe {
 
     /// Appends the first events of a streaming response.
     fn put_opening(&self, out: &mut BytesMut, session: &mut Session, opening: &Opening) {
-        self.put_event(out, &Event::Hello(session.client.hello()));
+        self.put_event(out, &Event::Hello(session.client.hello(None)));
         for event in opening.events() {
             self.put_event(out, &event);
         }
