@@ -92,7 +92,7 @@ export class Reader {
     [this.url, this.backendUrl] = [this.port, this.backendPort].map((port) => `http://127.0.0.1:${port}`);
     this.write('.venv/bin/activate', '');
     for (const [name, words] of Object.entries(PYTHON_COMMANDS)) {
-      const script = `#!/bin/sh\nexec "${ROOT}examples/run-python" 'django fastapi pytest uvicorn' ${words} "$@"\n`;
+      const script = `#!/bin/sh\nexec "${ROOT}examples/run-python" 'django fastapi httpx pytest uvicorn' ${words} "$@"\n`;
       writeFileSync(join(this.folder, '.venv/bin', name), script, { mode: 0o755 });
     }
     symlinkSync(resolve(BINARY), join(this.folder, '.venv/bin/wrs'));

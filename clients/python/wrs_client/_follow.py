@@ -100,9 +100,14 @@ class Follower:
             if self._frames is None and not self._is_closed:
                 await self._connect()
             if self._frames and not self._is_closed:
-                with self._frames.node():
-                    frame = await self._frames.next()
+                frames = self._frames
+                try:
+                    frame = await frames.next()
                     self._handle(frame)
+                except Exception:
+                    # Entering the context only now keeps its cost out of each message.
+                    with frames.node():
+                        raise
                 # After a failover of its engine, a relay sends all stored messages again. The translated cursor skips those that were read.
                 if "translated" in frame:
                     await self._disconnect()

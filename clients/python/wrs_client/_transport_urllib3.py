@@ -77,10 +77,16 @@ def _failure(error: HTTPError) -> NetworkError:
 class _Body:
     def __init__(self, response: urllib3.BaseHTTPResponse) -> None:
         self._response = response
+        # `stream` is the cheaper way to read chunks. Without chunks, it would wait until its buffer is full.
+        self._parts = (
+            response.stream(READ_BYTES, decode_content=True)
+            if response.chunked
+            else iter(functools.partial(response.read1, READ_BYTES, decode_content=True), b"")
+        )
 
     async def read(self) -> bytes:
         try:
-            return self._response.read1(READ_BYTES, decode_content=True)
+            return next(self._parts, b"")
         except HTTPError as error:
             raise _failure(error) from None
 

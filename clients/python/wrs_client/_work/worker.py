@@ -285,7 +285,11 @@ class Worker:
     def _on_handler_end(self, attempt: Attempt, outcome: Outcome) -> None:
         self._running.remove(attempt)
         self._stuck.discard(attempt)
-        self._newest.discard(attempt)
+        if attempt in self._newest:
+            self._newest.remove(attempt)
+        else:
+            # A longer handler ends at a time of its own, so its slot would wait for nothing.
+            self._gather_until = math.inf
         if attempt is self._waiting_suspect:
             self._waiting_suspect = None
         if outcome.kind == "unusable":
