@@ -215,6 +215,18 @@ gc.collect()
     assert (program.ended(), program.lines) == (0, [])
 
 
+def test_a_client_works_in_an_atexit_function(wrs: Any, stack: contextlib.ExitStack) -> None:
+    code = """
+import atexit
+atexit.register(lambda: print(publish().clients, loop.run_until_complete(relay.close())))
+relay, loop = AsyncRelay(URL, API), asyncio.new_event_loop()
+publish = lambda: loop.run_until_complete(relay.publish("room:a", 1))
+publish()
+"""
+    program = script(stack, wrs, code)
+    assert (program.ended(), program.lines) == (0, ["0 None\n"])
+
+
 @both_clients
 def test_the_first_request_imports_nothing(wrs: Any, stack: contextlib.ExitStack, kind: type) -> None:
     """A child that is forked during another thread's import waits forever for that module."""

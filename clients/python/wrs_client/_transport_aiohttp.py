@@ -1,7 +1,9 @@
 """Requests on an event loop with aiohttp."""
 
 import asyncio
+import contextlib
 import functools
+import importlib
 import io
 import math
 import weakref
@@ -20,6 +22,10 @@ HEADER_BYTES_MAX = 64 * 1024
 # A smaller body fits into the transport's buffer, so its write never waits.
 BUFFERED_BYTES_MAX = 32 * 1024
 _ERRORS = (aiohttp.ClientError, aiohttp.http.HttpProcessingError, OSError)
+
+# asyncio would import this when it first resolves a name. After the end of the main thread, the import fails.
+with contextlib.suppress(RuntimeError):
+    importlib.import_module("concurrent.futures.thread")
 
 
 class _Connector(aiohttp.TCPConnector):
@@ -92,16 +98,7 @@ class Transport:
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
         self._connector = _Connector()
-        self._session = aiohttp.ClientSession(
-            connector=self._connector,
-            cookie_jar=aiohttp.DummyCookieJar(),
-            max_line_size=HEADER_BYTES_MAX,
-            max_field_size=HEADER_BYTES_MAX,
-        )
-        # aiohttp has no option for this. It would repeat a PUT or a DELETE, and hide that the first may have taken effect.
-        self._session._retry_connection = False
-        # A session that still has its connector logs an error when it is collected.
-        weakref.finalize(self, self._session.detach)
+        self._session = self._new_session()
         self._bodies: weakref.WeakSet[_Body] = weakref.WeakSet()
         self._requests = 0
         self._is_closed = False
@@ -135,7 +132,23 @@ class Transport:
         if not self._requests:
             await self._connector.close()
 
+    def _new_session(self) -> aiohttp.ClientSession:
+        session = aiohttp.ClientSession(
+            connector=self._connector,
+            cookie_jar=aiohttp.DummyCookieJar(),
+            max_line_size=HEADER_BYTES_MAX,
+            max_field_size=HEADER_BYTES_MAX,
+        )
+        # aiohttp has no option for this. It would repeat a PUT or a DELETE, and hide that the first may have taken effect.
+        session._retry_connection = False
+        # A session that still has its connector logs an error when it is collected.
+        weakref.finalize(self, session.detach)
+        return session
+
     async def _start(self, request: Request) -> aiohttp.ClientResponse:
+        # The exit of the program detaches the session, but a later `atexit` function can still make requests.
+        if self._session.connector is None:
+            self._session = self._new_session()
         node, headers = request.node, request.headers
         options: dict[str, Any] = {"ssl": self._connections.tls} if node.uses_tls else {}
         if node.proxy:
