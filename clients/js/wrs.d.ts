@@ -137,6 +137,11 @@ export interface SubscribeOptions {
 export interface PublishOptions {
   /** The event name that subscribers see. */
   name?: string;
+  /**
+   * For values that the next one outdates, such as positions. It replaces the channel's unsent message that has the same `name` and also
+   * `latest`. That call then resolves with `isReplaced`.
+   */
+  latest?: boolean;
   /** An idempotency key. With it, a message whose outcome is unknown is retried. Pass one only on a history or a work queue. */
   key?: string;
   /** Only on a work queue: how long the task waits before it is ready, with a unit, such as `'10s'`. At most 366 days. */
@@ -171,6 +176,8 @@ export interface Receipt {
   readonly group?: string;
   /** Present if the key was already stored. The first data and options then apply. */
   readonly isRepeat?: boolean;
+  /** Present if a later message with `latest` has replaced this one, which was not published. `cursor` is then `null`, and `clients` 0. */
+  readonly isReplaced?: boolean;
 }
 
 /** The error with which `publish` and `refresh` reject. */

@@ -357,6 +357,29 @@ describe('connect()', { skip: withoutChromium, concurrency: 8 }, () => {
     }
   });
 
+  test('a page notices a silently dead WebSocket after one and a half ping intervals plus ten seconds', async (t) => {
+    const pinging = await startNode({ ...SETTINGS, WRS_PING_INTERVAL: '2s' });
+    const gate = await openGate(pinging);
+    const tab = await openClient(t, host, gate.origin, sign('ada'));
+    t.after(() => gate.close().then(pinging.stop));
+    await tab.subscribe('room:1');
+    await tab.page.evaluate(async (url) => {
+      globalThis.joined = (await import('/wrs.js')).join(url);
+    }, `${gate.origin}/channels/room:1?token=${sign('bob')}`);
+    await soon(tab.state, [1, 'websocket']);
+    await soon(() => tab.page.evaluate(() => globalThis.joined.readyState), 1);
+    gate.freeze();
+    const start = Date.now();
+    const arrivals = tab.page.evaluate(() => Promise.all([globalThis.subscriptions['room:1'], globalThis.joined].map((target) => new Promise((resolve) => {
+      target.addEventListener('message', () => resolve(Date.now()));
+    }))));
+    await manage(pinging, 'POST', '/channels/room:1/messages', 'order');
+    const delays = (await arrivals).map((time) => time - start);
+    t.diagnostic(`connect and join got the message after ${delays.join(' and ')} ms`);
+    // The last heartbeat was up to two seconds before the start. A doubled timeout would exceed the upper bound.
+    assert.ok(delays.every((delay) => delay > 9000 && delay < 23000), String(delays));
+  });
+
   test('a token from a file works on a WebSocket, and one that cannot is reported', async (t) => {
     const [user, room] = unique('ada', 'room:');
     for (const token of [() => `${sign(user)}\r\n`, `"${sign(user)}"\n`]) {

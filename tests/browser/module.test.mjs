@@ -12,7 +12,7 @@ import { openGate } from './gate.mjs';
 import { startNode } from './node_of_wrs.mjs';
 
 const CUTS_MS = Number(process.env.WRS_CUTS_SECONDS ?? 6) * 1000;
-const MODULE_BYTES_MAX = 13400;
+const MODULE_BYTES_MAX = 13700;
 const WAYS = ['socket', 'events', 'polls'];
 const HISTORY = { history: { size: 200000, ttl: '1h', bytes: 50000000 } };
 
@@ -262,10 +262,10 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
     await pause(pingMs + 500);
     gate.freeze();
     await post(lively, channel, 'into the void');
-    await context.clock.fastForward(70000);
+    await context.clock.fastForward(3000);
     await pause(1000);
     assert.deepEqual(await heard(), []);
-    await context.clock.fastForward(20000);
+    await context.clock.fastForward(10000);
     await eventually(heard, ['into the void']);
     assert.deepEqual(await told(), ['open']);
     await context.close();
@@ -287,7 +287,8 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
       await eventually(told, ['open']);
       gate.mute();
       await post(quiet, channel, 'missed');
-      await context.clock.fastForward(90000);
+      // An event stream has its own interval of 25 seconds.
+      await context.clock.fastForward(only === 'socket' ? 910000 : 48000);
       await eventually(heard, ['missed', 'missed'], 30000);
       await context.close();
     });

@@ -5,6 +5,7 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { describe, test } from 'node:test';
 import { setImmediate } from 'node:timers';
+import { Outbox, newSequencer } from '../../clients/js/src/outbox.js';
 import { CLIENT } from './users.mjs';
 
 const ORIGIN = 'http://127.0.0.1:1';
@@ -17,12 +18,13 @@ let copies = 0;
 
 /**
  * Gives each attempt the next step of `script`, which is `LOSE`, a refusal or a function that returns one, and then stores everything.
- * Returns a new copy of the client, and the attempts with their `key` and `resent`.
+ * Returns a new copy of the client, the attempts with their `key` and `resent`, and the data that each has `sent`.
  */
 async function network(t, transport, script) {
-  const attempts = [];
-  const respond = ({ key, resent }) => {
+  const [attempts, sent] = [[], []];
+  const respond = ({ key, resent, data }) => {
     attempts.push({ key, resent });
+    sent.push(data);
     const step = script.shift() ?? {};
     return typeof step === 'function' ? step() : step;
   };
@@ -59,7 +61,7 @@ async function network(t, transport, script) {
   // This shortens the backoff.
   t.mock.method(Math, 'random', () => 0.01);
   const client = await import(`data:text/javascript,${encodeURIComponent(`${CLIENT}//# sourceURL=wrs-${copies++}.js`)}`);
-  return { client, attempts };
+  return { client, attempts, sent };
 }
 
 /** Opens the channel `a`, which has a history. `publish` resolves to the error, or to nothing. */
@@ -184,6 +186,35 @@ for (const transport of ['websocket', 'http', 'join']) {
       assert.ok(keys.every(([, sequence, floor]) => sequence - floor >= 0 && sequence - floor <= 255));
     });
 
+    const LATEST = { latest: true };
+    const LIMITED = { status: 429, code: 'rate-limited' };
+
+    test('latest replaces only the unsent message with the same channel, name and option', async (t) => {
+      const { client, sent } = await network(t, transport, []);
+      const relay = client.connect(ORIGIN, { token: () => new Promise((resolve) => { setImmediate(() => resolve(null)); }) });
+      t.after(() => relay.close());
+      const named = { ...LATEST, name: 'n' };
+      const messages = [['a', '1', LATEST], ['a', '2', named], ['a', '3'], ['b', '4', LATEST], ['a', '5', named], ['a', '6', LATEST], ['a', '7']];
+      const receipts = await Promise.all(messages.map((message) => relay.publish(...message)));
+      assert.deepEqual(receipts.slice(0, 2), Array(2).fill({ cursor: null, clients: 0, isReplaced: true }));
+      assert.ok(receipts.slice(2).every((receipt) => receipt.cursor && !('isReplaced' in receipt)));
+      assert.deepEqual(sent.filter((data) => data !== '4'), ['3', '5', '6', '7']);
+    });
+
+    for (const [failure, step, expected] of [['a quota has refused', LIMITED, ['1', '3']], ['may be stored', LOSE, ['1', '1', '3']]]) {
+      test(`latest keeps only the newest message behind one that ${failure}`, async (t) => {
+        const script = [];
+        const { relay, sent } = await open(t, transport, script);
+        let later;
+        script.push(() => {
+          later = ['2', '3'].map((data) => relay.publish('a', data, LATEST));
+          return step;
+        });
+        const receipts = [await relay.publish('a', '1', LATEST), ...await Promise.all(later)];
+        assert.deepEqual([sent, receipts.map(({ isReplaced }) => isReplaced)], [expected, [step === LIMITED || undefined, true, undefined]]);
+      });
+    }
+
     test('at close, only a message that was sent is uncertain', async (t) => {
       const script = [];
       const { relay, publish } = await open(t, transport, script);
@@ -197,3 +228,27 @@ for (const transport of ['websocket', 'http', 'join']) {
     });
   });
 }
+
+test('replaced messages do not take a sequence more than 255 above its floor', async () => {
+  const distances = [];
+  let [outbox, lastPipeline] = [null, 0];
+  const add = (slot) => outbox.add({ size: 1, deadline: Infinity, slot, settle() {} });
+  const publisher = {
+    maxInFlight: () => 64,
+    // Each pipeline stores one message and skips the rest, while new values replace the skipped ones.
+    publish: (messages, stamp, pipeline) => messages.map(async (message) => {
+      const [, , sequence, floor] = NUMBERED.exec(stamp(message).key);
+      distances.push(sequence - floor);
+      if (pipeline === lastPipeline) return { status: 424, code: 'pipeline-failed' };
+      lastPipeline = pipeline;
+      await null;
+      if (!message.slot) for (let name = 0; name < 20; name++) add(`name ${name}`);
+      return {};
+    }),
+  };
+  await new Promise((onEmpty) => {
+    outbox = new Outbox({ link: {}, sequencer: newSequencer(), publisher: () => publisher, onEmpty });
+    for (let count = 0; count < 40; count++) add();
+  });
+  assert.ok(Math.max(...distances) > 128 && Math.max(...distances) <= 255, String(Math.max(...distances)));
+});

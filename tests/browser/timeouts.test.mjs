@@ -26,6 +26,8 @@ function fakeWorld(t, respond = () => null) {
   const world = {
     sockets: [],
     acceptsSockets: true,
+    /** The interval that new WebSockets announce. */
+    heartbeat: undefined,
     send: (data) => world.sockets.at(-1).onmessage({ data }),
     async pass(seconds) {
       for (let count = 0; count < seconds; count++) {
@@ -49,7 +51,9 @@ function fakeWorld(t, respond = () => null) {
       this.protocols = protocols;
       if (!world.acceptsSockets) throw new Error('blocked');
       world.sockets.push(this);
-      Promise.resolve().then(() => world.send(url.includes('/channels/') ? '!open {"cursor":"1-0"}' : '{"event":"hello"}'));
+      const { heartbeat } = world;
+      const first = url.includes('/channels/') ? `!open ${JSON.stringify({ cursor: '1-0', heartbeat })}` : JSON.stringify({ event: 'hello', heartbeat });
+      Promise.resolve().then(() => world.send(first));
     }
 
     close() {}
@@ -76,7 +80,7 @@ const slowResponse = (parts, seconds, { signal }, ends = true) => new Response(n
   },
 }));
 
-test('each change of address is noticed after 80 s, if a heartbeat has arrived in between', async (t) => {
+test('without an announced interval, each change of address is noticed after 80 s, if a heartbeat has arrived in between', async (t) => {
   const world = fakeWorld(t);
   closeAfter(t, join(CHANNEL));
   const deaf = [];
@@ -131,6 +135,60 @@ test('a server with rare heartbeats keeps its connection once the client has see
   world.sockets.at(-1).onclose({ code: 1001 });
   assert.deepEqual([await world.untilReconnect(), await world.untilReconnect(300)], [1, Infinity]);
 });
+
+const SOCKETS = { join: [() => join(CHANNEL), '!beat {}'], connect: [() => connect(RELAY), '{"event":"beat"}'] };
+for (const [name, [open, beat]] of Object.entries(SOCKETS)) {
+  for (const [interval, timeout] of [[2, 13], [30, 55], [300, 460]]) {
+    test(`${name} gives up after ${timeout} s with pings every ${interval} s, and doubles that until they are on time`, async (t) => {
+      const world = Object.assign(fakeWorld(t), { heartbeat: interval * 1000 });
+      closeAfter(t, open());
+      await world.pass(0);
+      assert.deepEqual([await world.untilReconnect(), await world.untilReconnect()], [timeout, 2 * timeout]);
+      for (let seconds = 0; seconds < 20; seconds += interval) {
+        assert.equal(await world.untilReconnect(interval), Infinity);
+        world.send(beat);
+      }
+      assert.equal(await world.untilReconnect(), timeout);
+    });
+  }
+}
+
+// This is how both a throttled tab and a series of large messages look.
+test('heartbeats that arrive in bursts do not cause a loop of reconnects', async (t) => {
+  const world = Object.assign(fakeWorld(t), { heartbeat: 2000 });
+  closeAfter(t, join(CHANNEL));
+  for (let minute = 0; minute < 20; minute++) {
+    await world.pass(60);
+    for (let count = 0; count < 30; count++) world.send('!beat {}');
+    if (minute === 2) world.sockets.splice(0, world.sockets.length - 1);
+  }
+  assert.equal(world.sockets.length, 1);
+});
+
+const SILENT_RESPONSES = {
+  'an event stream of join': ['/events?', 'event: wrs.open\ndata: {"heartbeat":25000}\n\n', () => join(CHANNEL)],
+  'an event stream of connect': ['/events?', 'event: wrs.open\ndata: {"client":"1","heartbeat":25000,"channels":[]}\n\n', () => connect(RELAY, { token: 'T' })],
+  'long polling': ['/messages?', '{"message":"Success: read.","data":[]}', () => join(CHANNEL)],
+};
+for (const [name, [path, first, open]] of Object.entries(SILENT_RESPONSES)) {
+  test(`${name} is given up after 48 s of silence`, async (t) => {
+    let requests = 0;
+    const world = fakeWorld(t, (url, init) => {
+      if (!url.includes(path)) return null;
+      requests++;
+      if (url.includes('wait=25000')) return new Promise(() => {});
+      return path === '/events?' ? slowResponse([first], 1, init, false) : new Response(first);
+    });
+    world.acceptsSockets = false;
+    closeAfter(t, open());
+    await world.pass(0);
+    const before = requests;
+    await world.pass(47);
+    assert.equal(requests, before);
+    await world.pass(1);
+    assert.ok(requests > before);
+  });
+}
 
 test('a stable connection resets the backoff, also if it ends in silence', async (t) => {
   const world = fakeWorld(t);

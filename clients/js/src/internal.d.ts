@@ -19,7 +19,8 @@ export interface Endpoint {
 
 /**
  * Reports an event of a transport, such as `open`, `message`, `beat` or `close`. An `open` with `isPassive` means that there is
- * nothing to receive, so no heartbeats will come. `bytes` reports that part of an HTTP response has arrived.
+ * nothing to receive, so no heartbeats will come. Its `heartbeat` is their interval in milliseconds, if that is known. `bytes` reports
+ * that part of an HTTP response has arrived.
  */
 export type Emit = (name: string, fields?: Fields) => void;
 
@@ -37,7 +38,7 @@ export interface Outgoing<Content> {
   size: number;
   /** After this time, the message is no longer retried. */
   deadline: number;
-  /** Called once, with the receipt or the final failure. */
+  /** Called once, with the receipt, the final failure, or `isReplaced`. */
   settle(result: Fields): void;
   /** The result of the current attempt. */
   result?: Fields;
@@ -46,6 +47,8 @@ export interface Outgoing<Content> {
   sequence?: number;
   /** Tasks with the same value count towards the same `groupSize`. One with `replace` has none, because it may fit into a full group. */
   quota?: string;
+  /** Only with `latest`, and derived from its name. A later message with the same slot replaces it. */
+  slot?: string;
   /** Whether an attempt may have published it. */
   isUncertain?: boolean;
   /** When the first such attempt started, or else the latest attempt. */

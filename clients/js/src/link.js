@@ -314,7 +314,7 @@ export class Link {
     if (attempt !== this.#active) {
       this.#active = attempt;
       this.#stopAttempts();
-      this.#watchdog.start();
+      this.#watchdog.start(fields.heartbeat);
       this.#probeUntil = 0;
       this.#firstEndpoint = this.#owner.endpoints.indexOf(attempt.endpoint);
       this.#stableAt = Math.min(this.#stableAt, Date.now() + STABLE_MS);

@@ -6,6 +6,9 @@
 //
 // A message without a key of the application gets a numbered one, `~PUBLISHER.SEQUENCE.FLOOR`. The server keeps one record per publisher,
 // and forgets the sequences below the floor, which is the oldest unsettled message.
+//
+// A message with a slot replaces an earlier one in that slot, unless that may have been published. Only one per slot is in flight, because
+// a connection that has stalled would otherwise collect messages that can no longer be replaced.
 import { CLOSED, NO_RECEIPT, isFailure, isOutcomeUnknown, isRefusal } from './errors.js';
 import { toBase64 } from './payload.js';
 
@@ -28,8 +31,12 @@ import { toBase64 } from './payload.js';
 const QUEUE_SIZE_MAX = 16 << 20;
 // The messages in flight have at most this many characters, unless there is only one.
 const IN_FLIGHT_SIZE_MAX = 60_000;
+// A sequence may be 255 above its floor, and up to 64 are assigned at once. Replaced messages use up sequences while the floor stays.
+const FLOOR_DISTANCE_MAX = 255 - 64;
 // The server deduplicates retries for five minutes. After this time, an unconfirmed message is reported as an error.
 export const RETRY_MS_MAX = 4 * 60_000;
+
+const REPLACED = { cursor: null, clients: 0, isReplaced: true };
 
 /** @param {number} size The size of a send queue with a new message. */
 export function checkQueueSize(size) {
@@ -46,6 +53,9 @@ export const newSequencer = () => ({
 
 /** @param {Outgoing<unknown>} message */
 export const isPublished = ({ result }) => result && !isFailure(result);
+
+/** @param {Outgoing<unknown>} earlier @param {Outgoing<unknown>} later */
+const isReplacedBy = (earlier, later) => earlier.slot === later.slot && !earlier.isUncertain;
 
 let lastPipeline = 0;
 
@@ -69,6 +79,8 @@ export class Outbox {
 
   /** @param {Outgoing<Content>} message */
   add(message) {
+    const index = message.slot ? this.#queue.findIndex((earlier) => isReplacedBy(earlier, message)) : -1;
+    if (index >= 0) this.#queue.splice(index, 1)[0].settle(REPLACED);
     this.#queue.push(message);
     if (this.#isRunning) this.#wake();
     else this.#run();
@@ -142,9 +154,15 @@ export class Outbox {
     if (room < inFlight.length && this.#queue.length > room) return [];
     const all = [...inFlight, ...this.#queue.slice(0, Math.max(0, room))];
     let size = 0;
-    const end = all.findIndex((message, index) => (size += message.size) > IN_FLIGHT_SIZE_MAX && index);
-    const candidates = all.slice(inFlight.length, end < 0 ? all.length : end);
     const { sequencer } = this.#owner;
+    const lacksSequences = sequencer.next - (all[0]?.sequence ?? Infinity) > FLOOR_DISTANCE_MAX;
+    const end = all.findIndex(
+      (message, index) =>
+        ((size += message.size) > IN_FLIGHT_SIZE_MAX && index) ||
+        (lacksSequences && message.sequence === undefined) ||
+        (message.slot && all.findIndex(({ slot }) => slot === message.slot) < index),
+    );
+    const candidates = all.slice(inFlight.length, end < 0 ? all.length : end);
     const now = Date.now();
     /** @type {Stamp<Content>} */
     const stamp = (message) => {
@@ -199,7 +217,10 @@ export class Outbox {
       mustWait ||= !isSkipped;
       return true;
     });
-    this.#queue.unshift(...retried);
+    const current = retried.filter((message) =>
+      message.slot && this.#queue.some((later) => isReplacedBy(message, later)) ? message.settle(REPLACED) : true,
+    );
+    this.#queue.unshift(...current);
     return mustWait;
   }
 }

@@ -1,19 +1,27 @@
-// Detects a connection that has gone silent without closing.
+// Detects a connection that has gone silent without closing. The timeout is one and a half heartbeat intervals plus ten seconds.
 //
-// A large WebSocket message on a slow network and a server with rare heartbeats also look like silence. So each timeout doubles the
-// silence that counts as normal. Only a heartbeat resets it, because a message does not show when the next event is due.
+// A large WebSocket message on a slow network, a throttled tab and a server with rare, unannounced heartbeats also look like silence. So
+// each timeout doubles the next one. Only heartbeats reset it, because a message does not show when the next event is due.
 
-// By default, the server sends a heartbeat every 30 s.
+// A heartbeat may be this late.
+const DELAY_MS = 10_000;
+// The longest normal silence if the server announces no interval. Its default is 30 s. The timeout is then twice this time.
 const SILENCE_MS = 40_000;
-const SILENCE_MS_MAX = 64 * SILENCE_MS;
-// The time between heartbeats is measured over at least this long, because those that wait behind a large message arrive together.
+const EXTENDED_MS_MAX = 128 * SILENCE_MS;
+// Heartbeats are observed for at least this long, because those that wait behind a large message arrive together.
 const SAMPLE_MS = 20_000;
 
 export class Watchdog {
   #onTimeout;
+  /** The announced milliseconds between heartbeats, or 0. */
+  #interval = 0;
+  /** The timeout that earlier timeouts or late heartbeats call for, or 0. A new transport keeps it. */
+  #extendedTimeout = 0;
   #lastEvent = 0;
-  #normalSilence = SILENCE_MS;
+  #lastBeat = 0;
   #sampleStart = 0;
+  /** The longest wait for a heartbeat since `#sampleStart`. */
+  #longestWait = 0;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #timer;
 
@@ -22,14 +30,16 @@ export class Watchdog {
     this.#onTimeout = onTimeout;
   }
 
-  /** Whether a heartbeat is overdue. A page that wakes up does not wait for the full timeout. */
+  /** Whether a heartbeat may be overdue. A page that wakes up does not wait for the full timeout. */
   get isOverdue() {
-    return Date.now() - this.#lastEvent > SILENCE_MS;
+    return Date.now() - this.#lastEvent > Math.min(this.#normalSilence(), SILENCE_MS);
   }
 
-  /** Starts to watch a new transport. */
-  start() {
-    this.#lastEvent = this.#sampleStart = Date.now();
+  /** Starts to watch a new transport. @param {number} [interval] The milliseconds between its heartbeats, if they are known. */
+  start(interval = 0) {
+    this.#interval = interval;
+    this.#lastEvent = this.#lastBeat = this.#sampleStart = Date.now();
+    this.#longestWait = 0;
     this.#check();
   }
 
@@ -41,22 +51,32 @@ export class Watchdog {
   record(isBeat) {
     const now = (this.#lastEvent = Date.now());
     if (!isBeat) return;
+    this.#longestWait = Math.max(this.#longestWait, now - this.#lastBeat);
+    this.#lastBeat = now;
     if (now - this.#sampleStart >= SAMPLE_MS) {
-      this.#normalSilence = Math.max(SILENCE_MS, now - this.#sampleStart);
+      this.#extendedTimeout = this.#longestWait > this.#normalSilence() ? 2 * this.#longestWait : 0;
       this.#sampleStart = now;
+      this.#longestWait = 0;
     }
     this.#check();
   }
 
+  #normalSilence() {
+    return this.#interval ? this.#interval + DELAY_MS : SILENCE_MS;
+  }
+
   #check() {
     this.stop();
-    const timeout = 2 * Math.min(this.#normalSilence, SILENCE_MS_MAX);
+    const timeout = Math.max(
+      this.#interval ? 1.5 * this.#interval + DELAY_MS : 2 * SILENCE_MS,
+      Math.min(this.#extendedTimeout, EXTENDED_MS_MAX),
+    );
     const remaining = timeout - Math.max(0, Date.now() - this.#lastEvent);
     if (remaining > 0) {
       this.#timer = setTimeout(() => this.#check(), Math.min(remaining, SILENCE_MS));
       return;
     }
-    this.#normalSilence = timeout;
+    this.#extendedTimeout = 2 * timeout;
     this.#onTimeout();
   }
 }

@@ -35,7 +35,7 @@ export class Producer {
   }
 
   /** @param {string} channel @param {unknown} data @param {import('../../wrs.d.ts').PublishOptions} [options] */
-  async publish(channel, data, { name, key, token, delay, at, group, replace, priority } = {}) {
+  async publish(channel, data, { name, key, token, delay, at, group, replace, priority, latest } = {}) {
     checkSegment(channel);
     // A number would be ambiguous: the backend's `Relay` takes seconds, and timers take milliseconds.
     if (typeof delay === 'number' && delay !== 0) {
@@ -65,12 +65,14 @@ export class Producer {
         priority,
       };
       const quota = replace ? undefined : `${group} ${token}`;
-      const result = await this.#enqueue(channel, { content, size, deadline, key, quota });
+      const slot = latest ? `name ${name ?? ''}` : undefined;
+      const result = await this.#enqueue(channel, { content, size, deadline, key, quota, slot });
       return {
         cursor: result.cursor,
         clients: result.clients,
         ...(result.group && { group: result.group }),
         ...(result.repeated && { isRepeat: true }),
+        ...(result.isReplaced && { isReplaced: true }),
       };
     } finally {
       this.#unsentSize -= size;
@@ -78,7 +80,7 @@ export class Producer {
     }
   }
 
-  /** @param {string} channel @param {{ content: Fields, key?: string, quota?: string, size: number, deadline: number }} fields @returns {Promise<Fields>} */
+  /** @param {string} channel @param {{ content: Fields, key?: string, quota?: string, slot?: string, size: number, deadline: number }} fields @returns {Promise<Fields>} */
   #enqueue(channel, fields) {
     return new Promise((resolve, reject) => {
       const subscription = this.#subscriptions.get(channel);
@@ -86,7 +88,7 @@ export class Producer {
       const message = {
         ...fields,
         settle(result) {
-          onSettled?.(isFailure(result) ? undefined : result);
+          onSettled?.(isFailure(result) || result.isReplaced ? undefined : result);
           if (isFailure(result)) reject(errorOf(result, message.isUncertain));
           else resolve(result);
         },

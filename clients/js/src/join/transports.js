@@ -9,7 +9,7 @@ import { decode } from '../payload.js';
 /** @typedef {Transport<import('../inbox.js').Inbox>} ChannelTransport */
 /** @typedef {(path: string, parameters: Record<string, string>) => Promise<Response>} Get */
 
-// How long a poll waits for a message.
+// How long a poll waits for a message. Each response counts as a heartbeat.
 const POLL_MS = 25_000;
 
 /** @type {ChannelTransport} */
@@ -75,7 +75,7 @@ const longPolling = overHttp(async (get, emit) => {
     const response = await get('messages', { limit: '1000', wait: String(wait) });
     const { data, cursor, resume, lost, evicted, closed } = await readSuccess(response, () => emit('bytes'));
     const [epoch, first] = splitCursor(data[0]?.cursor);
-    emit('open', { cursor: epoch ? `${epoch}-${first - 1}` : cursor, resume, lost, evicted });
+    emit('open', { cursor: epoch ? `${epoch}-${first - 1}` : cursor, resume, lost, evicted, heartbeat: POLL_MS });
     for (const message of data) emit('message', decode(message));
     if (closed) return emit('close', { code: STREAM_CLOSED });
     emit('beat');
