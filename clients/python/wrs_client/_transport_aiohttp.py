@@ -97,6 +97,7 @@ class Transport:
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
+        self._loop = asyncio.get_running_loop()
         self._connector = _Connector()
         self._session = self._new_session()
         self._bodies: weakref.WeakSet[_Body] = weakref.WeakSet()
@@ -112,7 +113,8 @@ class Transport:
             raise _failure(error) from None
         finally:
             self._requests -= 1
-            if self._is_closed:
+            # The garbage collector can end a request of an abandoned event loop, where nothing can be awaited.
+            if self._is_closed and self._loop.is_running():
                 await self.close()
 
     async def open(self, request: Request) -> tuple[Response, _Body]:
