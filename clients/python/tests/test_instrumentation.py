@@ -7,6 +7,7 @@ import threading
 import httpx
 import pytest
 import respx
+import vcr
 from mock_network import mock_network
 from opentelemetry.instrumentation.aiohttp_client import AioHttpClientInstrumentor
 from opentelemetry.instrumentation.urllib3 import URLLib3Instrumentor
@@ -31,6 +32,15 @@ def test_a_mocked_publish_does_not_reach_the_server(wrs, kind):
         assert sign_up(kind, wrs, jobs) == "mock-1"
         assert json.loads(route.calls.last.request.content)["messages"][0]["channels"] == [jobs]
     assert tasks(wrs, jobs) == []
+
+
+@both_clients
+def test_vcrpy_replays_a_publish(wrs, kind, tmp_path):
+    jobs, cursors = unique("jobs"), set()
+    for _ in range(2):
+        with vcr.use_cassette(tmp_path / "cassette.yaml"):
+            cursors.add(sign_up(kind, wrs, jobs))
+    assert (len(cursors), tasks(wrs, jobs)) == (1, [("ready", 0)])
 
 
 @both_clients

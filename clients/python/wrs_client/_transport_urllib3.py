@@ -42,6 +42,9 @@ class _IdleConnections:
         except IndexError:
             raise queue.Empty from None
 
+    # vcrpy calls this.
+    get_nowait = get
+
 
 def _connect(connect: Callable[[], None]) -> None:
     try:
