@@ -32,6 +32,12 @@ fleet.ongap = () => showStatus('Catching up…');
 relay.onerror = fleet.onerror = () => fleet.readyState || showStatus('Reconnecting…');
 fleet.onclose = ({ reason }) => showStatus(reason);
 
+const slider = /** @type {HTMLInputElement} */ (byId('own'));
+let ownReadings = 0;
+// With `latest`, a device that was offline sends only its current reading.
+slider.oninput = () => relay.publish('device:browser:1', { celsius: slider.valueAsNumber, number: ++ownReadings }, { latest: true })
+  .catch(({ message }) => { byId('detail').textContent = message; });
+
 /** @param {string} text */
 function showStatus(text, isLive = false) {
   byId('status').textContent = text;

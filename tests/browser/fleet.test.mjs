@@ -88,7 +88,8 @@ test('it does the same on three relays behind a load balancer', { skip: withoutC
   await checkDashboard(t, startExample(t, ON_RELAYS, settings(await freePorts(PORT_COUNT)), 1));
 });
 
-test('a faulty device does not stop the dashboard', { skip: withoutChromium }, async (t) => {
+/** Serves the page for one node without devices. */
+async function startEmptyFleet(t) {
   const [folder, token] = [`${ROOT}examples/fleet`, crypto.randomUUID()];
   const [node, browser] = await Promise.all([startNode({ WRS_CONFIG: `${folder}/wrs.toml`, WRS_AUTH_TOKEN: token }), startBrowser()]);
   const site = await startSite({
@@ -97,9 +98,26 @@ test('a faulty device does not stop the dashboard', { skip: withoutChromium }, a
     '/nodes': () => ['application/json', JSON.stringify([node.origin])],
   });
   t.after(() => browser.close().then(site.close).then(node.stop));
-  const relay = new Relay(node.origin, token);
+  return { relay: new Relay(node.origin, token), page: await browser.newPage(), site };
+}
+
+test('a faulty device does not stop the dashboard', { skip: withoutChromium }, async (t) => {
+  const { relay, page, site } = await startEmptyFleet(t);
   for (const [index, data] of ['booting', 'null', { celsius: 'hot' }, { celsius: 20, number: 1 }].entries()) await relay.publish(`device:oslo:${index}`, data);
-  const page = await browser.newPage();
   await page.goto(site.origin);
   await soon(() => page.textContent('#average'), '20.0 °C');
+});
+
+test('after a time offline, the slider publishes only its last reading', { skip: withoutChromium }, async (t) => {
+  const { page, site } = await startEmptyFleet(t);
+  const sent = [];
+  page.on('websocket', (socket) => socket.on('framesent', ({ payload }) => sent.push(JSON.parse(payload))));
+  await page.goto(site.origin);
+  await soon(() => page.textContent('#status'), 'Live over WebSocket');
+  await page.context().setOffline(true);
+  await soon(() => page.textContent('#status'), 'Reconnecting…');
+  for (const celsius of ['11', '12', '30']) await page.fill('#own', celsius);
+  await page.context().setOffline(false);
+  await soon(() => page.textContent('#average'), '30.0 °C');
+  assert.deepEqual(sent.filter(({ op }) => op === 'publish').map(({ data }) => JSON.parse(data)), [{ celsius: 30, number: 3 }]);
 });
