@@ -198,7 +198,15 @@ for (const transport of ['websocket', 'http', 'join']) {
       const receipts = await Promise.all(messages.map((message) => relay.publish(...message)));
       assert.deepEqual(receipts.slice(0, 2), Array(2).fill({ cursor: null, clients: 0, isReplaced: true }));
       assert.ok(receipts.slice(2).every((receipt) => receipt.cursor && !('isReplaced' in receipt)));
-      assert.deepEqual(sent.filter((data) => data !== '4'), ['3', '5', '6', '7']);
+      assert.deepEqual(sent.filter((data) => data !== '4'), ['3', '6', '5', '7']);
+    });
+
+    test('a replacement keeps its turn among the other names', async (t) => {
+      const { client, sent } = await network(t, transport, []);
+      const relay = client.connect(ORIGIN, { token: () => new Promise((resolve) => { setImmediate(() => resolve(null)); }) });
+      t.after(() => relay.close());
+      await Promise.all(['c1', 'b1', 'a1', 'plain', 'a2', 'b2', 'c2'].map((data) => relay.publish('a', data, data === 'plain' ? {} : { ...LATEST, name: data[0] })));
+      assert.deepEqual(sent, ['plain', 'c2', 'b2', 'a2']);
     });
 
     for (const [failure, step, expected] of [['a quota has refused', LIMITED, ['1', '3']], ['may be stored', LOSE, ['1', '1', '3']]]) {

@@ -49,6 +49,8 @@ export interface Outgoing<Content> {
   quota?: string;
   /** Only with `latest`, and derived from its name. A later message with the same slot replaces it. */
   slot?: string;
+  /** Orders the messages by the time since which their slots wait. */
+  rank?: number;
   /** Whether an attempt may have published it. */
   isUncertain?: boolean;
   /** When the first such attempt started, or else the latest attempt. */

@@ -58,6 +58,7 @@ export const isPublished = ({ result }) => result && !isFailure(result);
 const isReplacedBy = (earlier, later) => earlier.slot === later.slot && !earlier.isUncertain;
 
 let lastPipeline = 0;
+let lastRank = 0;
 
 /** @template Content */
 export class Outbox {
@@ -80,8 +81,15 @@ export class Outbox {
   /** @param {Outgoing<Content>} message */
   add(message) {
     const index = message.slot ? this.#queue.findIndex((earlier) => isReplacedBy(earlier, message)) : -1;
-    if (index >= 0) this.#queue.splice(index, 1)[0].settle(REPLACED);
-    this.#queue.push(message);
+    const [replaced] = index < 0 ? [] : this.#queue.splice(index, 1);
+    replaced?.settle(REPLACED);
+    // A replacement keeps its turn among the unsent slots. At the end of the queue, the last names would never fit into a quota.
+    const rank = (message.rank = replaced?.rank ?? ++lastRank);
+    /** @param {Outgoing<Content>} [other] */
+    const isLater = (other) => other?.slot && other.sequence === undefined && /** @type {number} */ (other.rank) > rank;
+    let place = this.#queue.length;
+    while (isLater(this.#queue[place - 1])) place--;
+    this.#queue.splice(place, 0, message);
     if (this.#isRunning) this.#wake();
     else this.#run();
   }
@@ -217,9 +225,12 @@ export class Outbox {
       mustWait ||= !isSkipped;
       return true;
     });
-    const current = retried.filter((message) =>
-      message.slot && this.#queue.some((later) => isReplacedBy(message, later)) ? message.settle(REPLACED) : true,
-    );
+    const current = retried.filter((message) => {
+      const later = message.slot && this.#queue.find((other) => isReplacedBy(message, other));
+      if (!later) return true;
+      later.rank = message.rank;
+      return message.settle(REPLACED);
+    });
     this.#queue.unshift(...current);
     return mustWait;
   }

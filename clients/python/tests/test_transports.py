@@ -257,3 +257,18 @@ sys.exit(os.wait()[1] != 0)
 """
     program = script(stack, wrs, code)
     assert program.ended() == 0, program.lines
+
+
+def test_a_missing_file_of_authorities_is_no_failure_of_the_network(
+    peer: Peer, connect: Connect, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "missing.pem"))
+    with pytest.raises(FileNotFoundError):
+        connect(f"https://{peer.address}")("POST", "/")
+
+
+def test_early_hints_are_not_taken_for_a_refusal(peer: Peer, connect: Connect) -> None:
+    call = peer.threads.submit(connect(peer.url), "POST", "/")
+    respond(peer.accept(), b"HTTP/1.1 103 Early Hints\r\n\r\n" + sized(b"1"))
+    error = call.exception(PATIENCE)
+    assert error is None or (isinstance(error, RelayError) and error.is_uncertain)

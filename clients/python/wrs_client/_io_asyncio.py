@@ -90,8 +90,8 @@ class AsyncIo:
         loop = asyncio.get_running_loop()
         if (pool := self._pools.get(loop)) is None or pool.is_closed:
             for other in list(self._pools):
-                if other.is_closed():
-                    self._pools.pop(other, None)
+                if other.is_closed() and (ended := self._pools.pop(other, None)):
+                    ended.transport.abandon()
             pool = self._pools[loop] = _Pool(self._create_transport(self._connections))
             await anext(pool.lifetime)
         return pool

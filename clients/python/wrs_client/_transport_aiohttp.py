@@ -76,6 +76,11 @@ class _Body:
     def __init__(self, response: aiohttp.ClientResponse) -> None:
         self._response = response
 
+    def __del__(self) -> None:
+        """aiohttp would print an error for a response that outlives its event loop."""
+        with contextlib.suppress(RuntimeError):
+            self._response.close()
+
     async def read(self) -> bytes:
         content = self._response.content
         try:
@@ -105,9 +110,10 @@ class Transport:
         self._is_closed = False
 
     async def send(self, request: Request) -> Response:
+        options = self._tls_options(request)
         self._requests += 1
         try:
-            response = await self._start(request)
+            response = await self._start(request, options)
             return Response(response.status, response.headers, await response.read())
         except _ERRORS as error:
             raise _failure(error) from None
@@ -118,8 +124,9 @@ class Transport:
                 await self.close()
 
     async def open(self, request: Request) -> tuple[Response, _Body]:
+        options = self._tls_options(request)
         try:
-            response = await self._start(request)
+            response = await self._start(request, options)
         except _ERRORS as error:
             raise _failure(error) from None
         body = _Body(response)
@@ -134,6 +141,10 @@ class Transport:
         if not self._requests:
             await self._connector.close()
 
+    def abandon(self) -> None:
+        """Lets the next garbage collection close the sockets of a closed event loop."""
+        self._session.detach()
+
     def _new_session(self) -> aiohttp.ClientSession:
         session = aiohttp.ClientSession(
             connector=self._connector,
@@ -147,12 +158,15 @@ class Transport:
         weakref.finalize(self, session.detach)
         return session
 
-    async def _start(self, request: Request) -> aiohttp.ClientResponse:
+    def _tls_options(self, request: Request) -> dict[str, Any]:
+        """A wrong `SSL_CERT_FILE` raises here, and is no failure of the network."""
+        return {"ssl": self._connections.tls} if request.node.uses_tls else {}
+
+    async def _start(self, request: Request, options: dict[str, Any]) -> aiohttp.ClientResponse:
         # The exit of the program detaches the session, but a later `atexit` function can still make requests.
         if self._session.connector is None:
             self._session = self._new_session()
         node, headers = request.node, request.headers
-        options: dict[str, Any] = {"ssl": self._connections.tls} if node.uses_tls else {}
         if node.proxy:
             options |= {"proxy": node.proxy.origin, "proxy_headers": node.proxy_headers}
             # aiohttp sends `proxy_headers` only when it opens a tunnel.

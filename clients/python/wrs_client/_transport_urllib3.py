@@ -65,7 +65,11 @@ class _HttpPool(urllib3.HTTPConnectionPool):
         if conn.is_closed:
             _connect(conn.connect)
         # urllib3 would limit an upload to the time for connecting.
-        return super()._make_request(conn, *args, **options, timeout=timeout.read_timeout)  # type: ignore[misc]
+        response = super()._make_request(conn, *args, **options, timeout=timeout.read_timeout)  # type: ignore[misc]
+        # Python's client takes "103 Early Hints" for the response, and has then lost the real one.
+        if response.status < http.HTTPStatus.OK:
+            raise http.client.BadStatusLine(str(response.status))
+        return response
 
 
 class _HttpsPool(_HttpPool, urllib3.HTTPSConnectionPool):
