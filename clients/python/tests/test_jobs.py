@@ -166,24 +166,6 @@ def test_results_beyond_the_bytes_of_a_request_go_into_the_next(
     assert ([size for size, _ in gate.batches()], gate.count("ack")) == ([3, 3, 3], 0)
 
 
-@both_clients
-@pytest.mark.usefixtures("never_overdue")
-def test_a_free_slot_does_not_wait_for_the_handlers_of_a_later_response(
-    wrs: Server, kind: type, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("wrs_client._work.worker.GATHER_SECONDS", 2 * PATIENCE)
-    jobs, started = unique("jobs"), []
-    ends = {data: threading.Event() for data in "ab"}
-    handler = waiting(kind, lambda task: started.append(task.data) or ends[task.data])
-    with working(kind, wrs, jobs, handler, concurrency=2, lease=3600):
-        for data in ends:
-            wrs.relay.publish(jobs, data)
-            until(lambda: started[-1:], [data])
-        ends["a"].set()
-        until(lambda: tasks(wrs, jobs), [("leased", 1)])
-        ends["b"].set()
-
-
 FAULTS: dict[str, Callable[[Forward], Reply]] = {
     "lost request": lambda _: None,
     "lost response": lambda forward: forward() and None,

@@ -66,8 +66,6 @@ class Worker:
         # Those of the latest response whose handlers have yet to end.
         self._newest: set[Attempt] = set()
         self._gather_until = math.inf
-        # Whether a waiting ack's handler has outlasted a later response. It ends at a time of its own, so gathering would only idle its slot.
-        self._has_late_ack = False
         self._checked_at = -math.inf
         self._is_loop_hung = False
         self._is_stopping = False
@@ -160,9 +158,8 @@ class Worker:
         if self._waiting_suspect and suspects.begin_run(now):
             suspect, self._waiting_suspect = self._waiting_suspect, None
             self._start(suspect)
-        if self._has_late_ack or not (self._fetcher.has_acks and self._gather_until < math.inf):
+        if not (self._fetcher.has_acks and self._gather_until < math.inf):
             self._fetcher.advance(now, capacity - len(self._held))
-        self._has_late_ack &= self._fetcher.has_acks
 
     def _capacity(self) -> int:
         try:
@@ -288,7 +285,6 @@ class Worker:
     def _on_handler_end(self, attempt: Attempt, outcome: Outcome) -> None:
         self._running.remove(attempt)
         self._stuck.discard(attempt)
-        self._has_late_ack |= attempt not in self._newest
         self._newest.discard(attempt)
         if attempt is self._waiting_suspect:
             self._waiting_suspect = None
