@@ -4,13 +4,19 @@ use std::io;
 use std::sync::Arc;
 
 use futures_rustls::TlsConnector;
-use rustls::CertificateError::{NotValidForName, NotValidForNameContext};
+use rustls::CertificateError::{BadEncoding, Expired, NotValidForName, NotValidForNameContext, NotValidYet};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{
+    CryptoProvider, verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key,
+};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use wrs_core::unstable::codec::pem;
+use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
+use x509_cert::der::oid::db::rfc5280::ID_CE_SUBJECT_ALT_NAME;
+use x509_cert::der::{Decode, Encode};
+use x509_cert::{Certificate, TbsCertificate};
 
 use crate::failure::Failure;
 use crate::roots::{system_roots, trust_warnings, trusted_roots};
@@ -108,6 +114,37 @@ struct Verifier {
     provider: Arc<CryptoProvider>,
 }
 
+fn parse(certificate: &CertificateDer<'_>) -> Result<TbsCertificate, rustls::Error> {
+    Ok(Certificate::from_der(certificate).map_err(|_| BadEncoding)?.tbs_certificate)
+}
+
+impl Verifier {
+    /// As in libpq, the common name counts if the certificate has no other names.
+    fn verify_listed(
+        &self,
+        listed: &CertificateDer<'_>,
+        name: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let TbsCertificate { validity, subject, extensions, .. } = parse(listed)?;
+        if now.as_secs() < validity.not_before.to_unix_duration().as_secs() {
+            return Err(NotValidYet.into());
+        }
+        if now.as_secs() > validity.not_after.to_unix_duration().as_secs() {
+            return Err(Expired.into());
+        }
+        if self.names != NameCheck::Always {
+            return Ok(());
+        }
+        if extensions.iter().flatten().any(|extension| extension.extn_id == ID_CE_SUBJECT_ALT_NAME) {
+            return verify_server_name(&listed.try_into()?, name);
+        }
+        let common = subject.0.iter().flat_map(|part| part.0.iter()).find(|attribute| attribute.oid == COMMON_NAME);
+        let is_named = common.is_some_and(|common| common.value.value().eq_ignore_ascii_case(name.to_str().as_bytes()));
+        if is_named { Ok(()) } else { Err(NotValidForName.into()) }
+    }
+}
+
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
@@ -129,10 +166,8 @@ impl ServerCertVerifier for Verifier {
                     verified => verified,
                 }
             }
-            Some(_) if self.names == NameCheck::Always => {
-                verify_server_name(&end_entity.try_into()?, server_name).map(|()| ServerCertVerified::assertion())
-            }
-            Some(_) | None => Ok(ServerCertVerified::assertion()),
+            Some(_) => self.verify_listed(end_entity, server_name, now).map(|()| ServerCertVerified::assertion()),
+            None => Ok(ServerCertVerified::assertion()),
         }
     }
 
@@ -142,16 +177,25 @@ impl ServerCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        if pem::is_version_1(cert) {
+            return self.verify_tls13_signature(message, cert, dss);
+        }
         verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
     }
 
+    /// rustls cannot read a certificate of version 1, so it gets only the key.
     fn verify_tls13_signature(
         &self,
         message: &[u8],
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
+        let algorithms = &self.provider.signature_verification_algorithms;
+        if !pem::is_version_1(cert) {
+            return verify_tls13_signature(message, cert, dss, algorithms);
+        }
+        let key = parse(cert)?.subject_public_key_info.to_der().map_err(|_| BadEncoding)?;
+        verify_tls13_signature_with_raw_key(message, &key.into(), dss, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -53,6 +53,7 @@ fn describe_certificate(error: &CertificateError) -> String {
             "ca used as end entity" => {
                 "is a CA certificate, but the server needs its own certificate with CA:FALSE".into()
             }
+            "unsupported cert version" => "uses X.509 version 1; issue one of version 3 with a subjectAltName".into(),
             why => format!("is invalid ({why})"),
         },
         other => format!("is invalid ({})", words(other)),
