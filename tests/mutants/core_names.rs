@@ -532,7 +532,7 @@ faults! {
         MatchesEscapedPrefix, "a claim matches every segment that starts with its own";
         AcceptsAnyEscape, "lowercase digits and escapes of allowed bytes are accepted";
         AllowsUnescapedGroup, "a user whose id looks escaped gets the group of another id";
-        AcceptsEscapesWithoutSetting, "a group, wildcard, feed or recheck with an escape is accepted although WRS_ESCAPES is off";
+        AcceptsEscapesWithoutSetting, "a wildcard, feed or recheck with an escape is accepted although WRS_ESCAPES is off";
     }
 
     /// Faults of the order in a group of tasks, with their descriptions.

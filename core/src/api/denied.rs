@@ -122,7 +122,7 @@ impl From<Denied> for Problem {
         match denied {
             Denied::NoChannel => Problem::no_channel(),
             Denied::EscapesDisabled => Problem::bad_request(
-                "A name or group contains \"!\", and escapes are off (WRS_ESCAPES). Build all names and groups with segment(), and \
+                "A channel's name contains \"!\", and escapes are off (WRS_ESCAPES). Build all names with segment(), and \
                  then set escapes = true.",
             )
             .coded(ErrorCode::BadName),

@@ -237,14 +237,6 @@ pub(super) fn check_escapes(broker: &Broker, name: &str) -> Result<(), Problem> 
     if has_escape(name) { Ok(broker.check_escapes()?) } else { Ok(()) }
 }
 
-/// The same for a group, which has another error code.
-pub(super) fn check_group_escapes(broker: &Broker, group: &str) -> Result<(), Problem> {
-    check_escapes(broker, group).map_err(|problem| match problem.code {
-        Some(ErrorCode::BadName) => problem.coded(ErrorCode::Malformed),
-        _ => problem,
-    })
-}
-
 /// A change that cannot be stored is not made.
 pub(super) fn check_disk(broker: &Broker) -> Result<(), Problem> {
     match broker.disk_trouble() {

@@ -4,7 +4,7 @@ use ::http::Method;
 use wrs_storage::protocol::Wait;
 
 use super::io::Io;
-use super::request::{check_due_time, check_group_escapes, is_queue, require_manager};
+use super::request::{check_due_time, is_queue, require_manager};
 use crate::api;
 use crate::api::problem::{Problem, malformed};
 use crate::auth::grant::Grant;
@@ -88,7 +88,6 @@ fn check_priority(broker: &Broker, grant: &Grant, has_group: bool) -> Result<(),
 /// A task that keeps failing blocks its group, so a user gets only their own, and never that of a schedule.
 fn check_group(broker: &Broker, grant: &Grant, group: &str) -> Result<(), Problem> {
     api::queue::check_group(group)?;
-    check_group_escapes(broker, group)?;
     if grant.is_by_rights() && grant.identity().is_none_or(|identity| !is_spelling_of(group, identity.user())) {
         let own = grant.identity().map(|identity| format!(" to \"{}\"", escape(identity.user()))).unwrap_or_default();
         return Err(Problem::new(

@@ -12,7 +12,7 @@ use super::namespaces::Namespaces;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::cron::{Timetable, explain_abbreviation};
 use crate::base::error_list::ErrorList;
-use crate::base::name::{ChannelName, has_escape};
+use crate::base::name::ChannelName;
 use crate::base::text::{self, shorten};
 use crate::codec::meta::{is_valid_name, name_rule};
 use crate::model::pattern::Pattern;
@@ -127,9 +127,6 @@ impl Schedule {
         let mut errors = ErrorList::default();
         if !is_valid_name(&name) {
             errors.add(node.error(format_args!("invalid name; it must have {}", name_rule())));
-        } else if has_escape(&name) && !config.escapes {
-            // The name is a part of its tasks' group.
-            errors.add(node.error("invalid name; an escape such as !3A needs the setting escapes = true"));
         }
         let [queue, cron, zone, data] = fields.map(|field| field.and_then(Node::non_null));
         // The text is kept, because parsing it would round its numbers.

@@ -223,13 +223,13 @@ impl Common {
         Common { allows_ephemeral, ..Common::default() }
     }
 
-    /// The rule for everything that has an escape. It needs the setting, because an application that does not escape its ids would
+    /// The rule for a channel's name that has an escape. It needs the setting, because an application that does not escape its ids would
     /// give the messages of `sam!2024` to `sam 24`.
     pub(super) fn check_escapes(&self) -> Result<(), CreateError> {
         if self.allows_escapes { Ok(()) } else { Err(CreateError::EscapesDisabled) }
     }
 
-    /// The group of tasks that stands for a user. Without escapes, the application can only use the id itself as the group.
+    /// The group of tasks that stands for a user. Without escapes, it is the id itself.
     pub(super) fn group_of_user(&self, user: &str) -> String {
         if self.allows_escapes { crate::base::name::escape(user).to_string() } else { user.to_owned() }
     }

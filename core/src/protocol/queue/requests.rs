@@ -27,7 +27,7 @@ use crate::protocol::adapter::NodeEvent;
 use crate::protocol::first_use;
 use crate::protocol::io::Io;
 use crate::protocol::parked::ParkedRequests;
-use crate::protocol::request::{HttpRequest, authenticate, check_group_escapes, is_queue, require_api_token};
+use crate::protocol::request::{HttpRequest, authenticate, is_queue, require_api_token};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
 use crate::users::{Access, Principal};
@@ -86,7 +86,7 @@ fn check_selected_group(broker: &Broker, action: QueueAction, group: &str) -> Re
     if includes_users && broker.can_be_group_of_user(group) {
         return Ok(());
     }
-    check_group(group).and_then(|()| check_group_escapes(broker, group))
+    check_group(group)
 }
 
 /// Returns the access of a user who may read and cancel their own tasks, and that user.

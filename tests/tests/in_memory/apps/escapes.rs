@@ -1,4 +1,4 @@
-//! Escapes in names and groups: every id has its own channel, and an escape needs the setting.
+//! Escapes in names and groups: every id has its own channel, and an escape in a channel's name needs the setting.
 
 use std::time::Duration;
 
@@ -113,7 +113,7 @@ fn a_user_gets_only_the_group_of_their_own_id() {
     assert_eq!(app.manage("GET", "/channels/jobs:a/tasks?group=a!3Ab", "").as_array().unwrap().len(), 1);
 }
 
-/// Uses an id with and without an escape in every place that takes one. The refusals must have this status and text.
+/// Uses an id with and without an escape in every place that takes one. Only a channel's name needs the setting.
 fn assert_only_escapes_are_refused(app: &mut App) {
     let reason = "escapes = true";
     for (id, is_refused) in [("a!3Ab", true), ("ab", false)] {
@@ -121,9 +121,6 @@ fn assert_only_escapes_are_refused(app: &mut App) {
             ("PUT", "/channels/other:ID", r#"{"pattern":"pub-sub"}"#),
             ("POST", "/channels/user:ID/messages", "x"),
             ("POST", "/channels/device:ID:1/messages", "x"),
-            ("POST", "/channels/jobs:a/messages?group=ID", "x"),
-            ("GET", "/channels/jobs:a/tasks?group=ID", ""),
-            ("POST", "/channels/jobs:a/tasks/all/cancel", r#"{"state":"ready","group":"ID"}"#),
             ("PUT", "/channels/jobs:b", r#"{"queue":{"deadLetters":"user:ID"}}"#),
             ("PATCH", "/channels/jobs:a", r#"{"queue":{"deadLetters":"user:ID"}}"#),
             ("PUT", "/channels/feed:a", r#"{"pattern":"pub-sub","history":true,"feed":{"channels":["user:ID"]}}"#),
@@ -136,6 +133,17 @@ fn assert_only_escapes_are_refused(app: &mut App) {
                 result.starts_with("20")
             };
             assert!(is_expected, "{method} {target} for {id}: {result}");
+        }
+        for (method, target, text) in [
+            ("POST", "/channels/jobs:a/messages?group=ID", "x"),
+            ("GET", "/channels/jobs:a/tasks?group=ID", ""),
+            ("POST", "/channels/jobs:a/tasks/all/cancel", r#"{"state":"ready","group":"ID"}"#),
+            ("POST", "/messages", r#"{"messages":[{"channels":["jobs:a"],"data":"x","group":"ID","name":"ID"}]}"#),
+            ("POST", "/channels/jobs:a/pause?group=ID", ""),
+            ("PUT", "/schedules/ID", r#"{"queue":"jobs:a","cron":"@daily"}"#),
+        ] {
+            let result = call(app, method, &target.replace("ID", id), API_TOKEN, &text.replace("ID", id));
+            assert!(result.starts_with("20") && !result.contains(reason), "{method} {target} for {id}: {result}");
         }
         let mut socket = app.socket("/connect", API_TOKEN);
         for (op, channel) in [("subscribe", "device:ID:*"), ("subscribe", "u:ID"), ("publish", "device:ID:2")] {

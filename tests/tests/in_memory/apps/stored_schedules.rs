@@ -83,7 +83,6 @@ fn a_mistake_is_named_and_a_name_of_the_file_is_refused() {
         ("a?timezone=UTC", r#"{"queue":"jobs:a","cron":"@daily"}"#, "in the JSON body"),
         ("a", r#"{"queue":"jobs:a","cron":"@daily","timezone":"est"}"#, "America/New_York"),
         ("a", r#"{"queue":"jobs:a","cron":"@daily","timezone":"MST"}"#, "Etc/GMT+7"),
-        ("jos!C3!A9", r#"{"queue":"jobs:a","cron":"@daily"}"#, "escapes = true"),
         (&"x".repeat(101), r#"{"queue":"jobs:a","cron":"@daily"}"#, "1 to 100"),
         ("a%20b", r#"{"queue":"jobs:a","cron":"@daily"}"#, "invalid name"),
     ] {
