@@ -10,8 +10,8 @@ use crate::stdio::Output;
 pub(crate) const GRAMMAR: Grammar = Grammar {
     usage: "test-server [--config FILE] [--dir DIR] [--port-api PORT]",
     about: "Starts a server for tests, on loopback and with new secrets and a temporary directory. It takes only the \
-            namespaces, size limits, escapes, jwt-user, jwt-info and jwt-max-ttl from FILE, and no setting from the \
-            environment. When it is ready, it prints one line of JSON with url, apiToken, jwtSecret, authorizeSecret \
+            namespaces, size limits, escapes, jwt-user, jwt-info, jwt-max-ttl and outbox-table from FILE, and no setting from the \
+            environment. It forwards the outbox at WRS_TEST_OUTBOX. When it is ready, it prints one line of JSON with url, apiToken, jwtSecret, authorizeSecret \
             and dir. The log goes to standard error.\n\n\
             When standard input closes, it exits and deletes the directory. After a signal, the directory remains, \
             and --dir restarts the server with the same port, secrets, settings and data.",

@@ -64,6 +64,8 @@ pub enum Effect {
     LoadKeys,
     /// Measure the resource usage of the process, and report `Measured`.
     Measure { ticket: Ticket },
+    /// Read the rows that stay in the outbox, and report `OutboxListed`.
+    ListOutbox { request: u64 },
     /// Log an event.
     Log(LogEvent),
     /// The node has failed. Once every shard has stopped, exit with this message and status 1.

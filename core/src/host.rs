@@ -16,7 +16,7 @@ pub use crate::peer_message::{PeerMessage, Ticket};
 use crate::settings::NodeAddress;
 use crate::shard::Shard;
 use crate::telemetry::event::LogEvent;
-pub use crate::telemetry::metrics::{OutboxMetrics, Usage};
+pub use crate::telemetry::metrics::{OutboxMetrics, OutboxRow, OutboxRows, Usage};
 pub use crate::transport::http2::{Http2Event, Http2Limits};
 pub use crate::transport::raw::Accepted;
 use crate::users::Reload;
@@ -59,6 +59,8 @@ pub trait Host {
     /// [`Reload::keys`] with `was_requested`. A call during such a load, or within [`KEY_REQUEST_INTERVAL`](crate::users::KEY_REQUEST_INTERVAL)
     /// of its end, needs no further load. The default does nothing, so the token is refused after a few seconds.
     fn load_keys(&mut self) {}
+    /// Reads the rows that stay in the table of `WRS_OUTBOX`, and reports `OutboxListed`. The default does nothing, so the request times out.
+    fn list_outbox(&mut self, _request: u64) {}
     /// Passes a message to the node's store for durable channels, which all shards share and which `wrs-node` runs on a thread.
     /// The first one is sent when the first durable channel exists. The default discards it, so such channels are unavailable.
     fn storage(&mut self, _message: Bytes) {}
@@ -272,6 +274,7 @@ fn perform_each(actions: &mut Actions, host: &mut impl Host) {
             Effect::Bridge(command) => host.bridge(command),
             Effect::Engine(request) => host.engine(request),
             Effect::LoadKeys => host.load_keys(),
+            Effect::ListOutbox { request } => host.list_outbox(request),
             Effect::Measure { ticket } => host.measure(ticket),
             Effect::Log(event) => host.log(event),
             Effect::Fail { why } => host.fail(why),

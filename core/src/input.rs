@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::base::id::{ConnId, DialId, ShardId};
 use crate::peer_message::{PeerMessage, Ticket};
-use crate::telemetry::metrics::{OutboxMetrics, Usage};
+use crate::telemetry::metrics::{OutboxMetrics, OutboxRows, Usage};
 use crate::webhook::{CallId, UrlResponse};
 
 /// Something that has happened.
@@ -97,6 +97,13 @@ pub enum Input<'a> {
     },
     /// The state of the outbox, for `GET /metrics`. Always report it to the same shard.
     Outbox(OutboxMetrics),
+    /// The result of [`Effect::ListOutbox`](crate::effect::Effect::ListOutbox).
+    OutboxListed {
+        /// The request.
+        request: u64,
+        /// The rows, or why they cannot be read.
+        rows: Result<OutboxRows, String>,
+    },
     /// A message from another shard of the node.
     Peer {
         /// The sending shard's id.

@@ -210,7 +210,7 @@ impl Forwarder {
         let Some((start, source, statement)) = self.executing.take() else {
             return debug_assert!(false, "{result:?} has no statement");
         };
-        let changes_rows = matches!(statement, Statement::Delete(_) | Statement::Move { .. });
+        let changes_rows = matches!(statement, Statement::Delete(_) | Statement::Move { .. } | Statement::Purge(_));
         match (statement, result) {
             (statement, Err(failure)) if !changes_rows || matches!(failure, Failure::Outage(_)) => {
                 self.trial = if matches!(statement, Statement::Connect) { Duration::ZERO } else { TRIAL };

@@ -106,8 +106,8 @@ pub enum Event {
     Waiting(Note),
     /// Rows were published, and may have been published before.
     OutcomeUnknown(Note),
-    /// The node has warned of an option.
-    OptionsIgnored(Note),
+    /// A cancel has deleted waiting rows.
+    Cancelled(Note),
 }
 
 /// The state of the outbox, as this node last saw it.

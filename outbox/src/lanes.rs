@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::interface::{Stream, Time};
 use crate::round::Progress;
-use crate::row::{Row, WAIT, channel_of, is_of_group};
+use crate::row::{Row, WAIT, channel_of, is_of_channel, is_of_group};
 use crate::settings::Settings;
 use crate::statement::{LaneRead, READ_BYTES, Statement};
 
@@ -135,7 +135,7 @@ impl Lanes {
     /// Takes the lanes for a round. Half of it is for those that have been stuck for long, and half for the others, so that neither kind
     /// can crowd out the other.
     pub(crate) fn take(&mut self, now: Time, stream: Stream, blocked: &BTreeSet<String>) -> Vec<LaneRead> {
-        let moving = self.lanes.iter().filter(|(name, lane)| !is_of_group(name) && lane.pause == PAUSE_MIN);
+        let moving = self.lanes.iter().filter(|(name, lane)| is_of_channel(name) && lane.pause == PAUSE_MIN);
         let moving: BTreeSet<String> = moving.map(|(name, _)| channel_of(name).to_owned()).collect();
         let mut due: Vec<_> = self.lanes.iter_mut().filter(|(_, lane)| lane.stream == stream).collect();
         due.retain(|(_, lane)| lane.due.is_some_and(|due| due <= now));

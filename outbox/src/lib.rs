@@ -11,6 +11,7 @@
 //! | `round`, `row` | The requests for some rows, and what becomes of each |
 //! | `floor`, `lanes` | Which new rows and which waiting rows are read next |
 //! | `deletions` | The published rows that are still in the table |
+//! | `sql` | The statements, the check of the tables, and the list of the rows that stay |
 //! | `notes` | What the log has yet to report |
 
 #![forbid(unsafe_code)]
@@ -36,4 +37,4 @@ pub use interface::{Action, Event, Input, LEASE, Metrics, Note, Request, Stream,
 pub use ownership::{Holder, Standing};
 pub use row::{NEW, REFUSED, Row, WAIT};
 pub use settings::Settings;
-pub use statement::{Counts, Failure, LaneRead, Lease, Move, Reply, Scope, Statement};
+pub use statement::{Cancel, Counts, Failure, LaneRead, Lease, Move, Reply, Scope, Statement};

@@ -19,14 +19,14 @@ pub(crate) struct Notes {
     pub(crate) refused: Note,
     pub(crate) waiting: Note,
     pub(crate) unknown: Note,
-    pub(crate) warning: Note,
+    pub(crate) cancelled: Note,
     quiet_until: [Time; 4],
 }
 
 impl Notes {
     pub(crate) fn log(&mut self, now: Time, actions: &mut Vec<Action>) {
-        let notes = [&mut self.refused, &mut self.waiting, &mut self.unknown, &mut self.warning];
-        let events = [Event::Refused, Event::Waiting, Event::OutcomeUnknown, Event::OptionsIgnored];
+        let notes = [&mut self.refused, &mut self.waiting, &mut self.unknown, &mut self.cancelled];
+        let events = [Event::Refused, Event::Waiting, Event::OutcomeUnknown, Event::Cancelled];
         for ((note, event), quiet_until) in notes.into_iter().zip(events).zip(&mut self.quiet_until) {
             if note.count > 0 && now >= *quiet_until {
                 actions.push(Action::Log(event(std::mem::take(note))));

@@ -4,17 +4,19 @@
 //! only itself. The next request repeats them, unless they have to wait behind the failure.
 //!
 //! Invariant: the rows in the lanes of a channel's groups precede those in the channel's own lane, and these precede its new rows.
+//!
+//! A command that must wait has a lane of its own. A cancel there first deletes the earlier messages of its group from the other lanes, and
+//! holds up the later ones.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::interface::Note;
 use crate::notes::Notes;
-use crate::row::{Guard, Message, NEW, REFUSED, Row, WAIT, too_large};
+use crate::row::{Command, Guard, Message, NEW, REFUSED, Row, WAIT, too_large};
 use crate::settings::Settings;
-use crate::statement::Move;
+use crate::statement::{Cancel, Move};
 
 const BODY_START: &[u8] = b"{\"messages\":[";
 const BODY_END: &[u8] = b"]}";
@@ -37,6 +39,7 @@ pub(crate) struct Progress {
 enum Hold {
     Channel,
     Group,
+    Command,
 }
 
 #[derive(Debug)]
@@ -60,15 +63,28 @@ impl Entry {
     fn lane(&self, hold: Hold) -> String {
         match (hold, &self.message.group) {
             (Hold::Group, Some(group)) => format!("{WAIT} {} {group}", self.row.channel),
+            (Hold::Command, group) => {
+                format!("{WAIT} {} {} command", self.row.channel, group.as_deref().unwrap_or("*"))
+            }
             _ => format!("{WAIT} {}", self.row.channel),
         }
+    }
+
+    /// Whether it waits for no other row.
+    fn is_free(&self) -> bool {
+        self.message.command.is_some_and(|command| command == Command::Recheck || self.row.lane != NEW)
     }
 
     /// The lanes that are ahead of the row if they have any rows.
     fn lanes_ahead(&self) -> impl Iterator<Item = (Hold, String)> {
         let channel = (self.row.lane == NEW).then_some(Hold::Channel);
-        let lanes = channel.into_iter().chain(self.message.group.as_ref().map(|_| Hold::Group));
-        lanes.map(|hold| (hold, self.lane(hold))).filter(|(_, lane)| *lane != self.row.lane)
+        let lanes = channel.into_iter().chain(self.message.group.iter().flat_map(|_| [Hold::Group, Hold::Command]));
+        lanes.filter(|_| !self.is_free()).map(|hold| (hold, self.lane(hold))).filter(|(_, lane)| *lane != self.row.lane)
+    }
+
+    fn as_waiting_cancel(&self) -> Option<Cancel> {
+        let group = self.message.group.clone().filter(|_| self.is_free())?;
+        Some(Cancel { channel: self.row.channel.clone(), group, id: self.row.id })
     }
 }
 
@@ -80,7 +96,9 @@ struct Reply {
     code: Option<String>,
     detail: String,
     data: Vec<Reply>,
-    warnings: Vec<String>,
+    /// The tasks that a cancel has deleted.
+    clients: u64,
+    repeated: bool,
 }
 
 impl Reply {
@@ -104,6 +122,8 @@ pub(crate) struct Round {
     request_rows: usize,
     /// The channels with any failure. Each can cost a request, so their rows are left to a later round once this one has run out of time.
     troubled: BTreeSet<String>,
+    /// The lanes of the groups in which a cancel has deleted tasks, each with the keys of its rows since then.
+    cancelled: BTreeMap<String, BTreeSet<String>>,
     published: Vec<Row>,
     moves: Vec<Move>,
     progress: BTreeMap<String, Progress>,
@@ -131,7 +151,43 @@ impl Round {
                 Err(error) => round.refuse(row, error, notes),
             }
         }
+        if round.queue.iter().any(|entry| entry.message.command.is_some()) {
+            round.advance_commands();
+        }
         round
+    }
+
+    /// Puts the commands that have waited first, and the cancels that follow no message of their group. The node runs those together.
+    fn advance_commands(&mut self) {
+        let mut groups = BTreeSet::new();
+        let (mut first, mut others): (VecDeque<_>, VecDeque<_>) =
+            self.queue.drain(..).partition(|entry| match entry.message.command {
+                Some(_) if entry.row.lane != NEW => true,
+                Some(command) => command == Command::Cancel && !groups.contains(&entry.lane(Hold::Group)),
+                None => {
+                    groups.insert(entry.lane(Hold::Group));
+                    false
+                }
+            });
+        first.append(&mut others);
+        self.queue = first;
+    }
+
+    /// The cancels whose groups may have earlier rows in other lanes.
+    pub(crate) fn waiting_cancels(&self) -> Vec<Cancel> {
+        self.queue.iter().filter_map(Entry::as_waiting_cancel).collect()
+    }
+
+    /// The channel, the group and the id of each message that may still be stored.
+    pub(crate) fn open_tasks(&self) -> impl Iterator<Item = (&str, &str, i64)> {
+        let messages = self.queue.iter().chain(&self.in_flight).filter(|entry| entry.message.command.is_none());
+        messages.filter_map(|entry| Some((entry.row.channel.as_str(), entry.message.group.as_deref()?, entry.row.id)))
+    }
+
+    /// Leaves some cancels to a later round.
+    pub(crate) fn hold_cancels(&mut self, is_held: impl Fn(&Cancel) -> bool) {
+        let held = self.queue.iter().filter(|entry| entry.as_waiting_cancel().is_some_and(|cancel| is_held(&cancel)));
+        self.failed.extend(held.map(|entry| entry.lane(Hold::Command)));
     }
 
     pub(crate) fn has_uncertain_rows(&self) -> bool {
@@ -166,9 +222,19 @@ impl Round {
         if self.failed.is_empty() && self.occupied.is_empty() {
             return None;
         }
-        let failed = [Hold::Channel, Hold::Group].into_iter().find(|hold| self.failed.contains(&entry.lane(*hold)));
+        let applies = |hold: &Hold| match hold {
+            Hold::Command => entry.is_free() || entry.message.group.is_some(),
+            Hold::Channel | Hold::Group => !entry.is_free(),
+        };
+        let mut holds = [Hold::Channel, Hold::Group, Hold::Command].into_iter().filter(applies);
+        let failed = holds.find(|hold| self.failed.contains(&entry.lane(*hold)));
         let mut occupied = entry.lanes_ahead().filter(|(_, lane)| self.occupied.contains(lane));
         occupied.next().map(|(hold, _)| hold).or(failed)
+    }
+
+    fn hold(&mut self, hold: Hold, entry: Entry) {
+        self.failed.extend(entry.message.command.map(|_| entry.lane(Hold::Command)));
+        self.held.push((hold, entry));
     }
 
     fn refuse(&mut self, row: Row, error: String, notes: &mut Notes) {
@@ -194,11 +260,11 @@ impl Round {
             && let Some(entry) = self.queue.pop_front()
         {
             if let Some(hold) = self.hold_of(&entry) {
-                self.held.push((hold, entry));
+                self.hold(hold, entry);
                 continue;
             }
             if elapsed >= patience && entry.unknown.is_none() && self.troubled.contains(&entry.row.channel) {
-                self.held.push((Hold::Channel, Entry { is_deferred: true, ..entry }));
+                self.hold(Hold::Channel, Entry { is_deferred: true, ..entry });
                 continue;
             }
             let length = body.len();
@@ -237,9 +303,6 @@ impl Round {
             400 | 413 => Vec::new(),
             _ => return Err(format!("the node has refused a batch with {}", reply.error())),
         };
-        if let Some(reason) = reply.warnings.pop() {
-            notes.warning = Note { count: 1, reason, ..Note::default() };
-        }
         let mut entries = std::mem::take(&mut self.in_flight).into_iter();
         let mut again: Vec<Entry> = results
             .iter()
@@ -259,6 +322,11 @@ impl Round {
     /// Returns the entry if it is sent again in this round.
     fn on_result(&mut self, mut entry: Entry, result: &Reply, is_late: bool, notes: &mut Notes) -> Option<Entry> {
         match (result.status, result.code.as_deref()) {
+            (200, _) if self.may_have_been_cancelled(&entry, result) => {
+                entry.unknown = Some("A cancel may have deleted the task of an earlier attempt.".to_owned());
+                entry.guard = Guard::Nothing;
+                return Some(entry);
+            }
             (200, _) => {
                 // Only now can the row have been repeated.
                 entry.unknown.iter().for_each(|error| notes.unknown.add(&entry.row, error));
@@ -277,7 +345,8 @@ impl Round {
             (404, None) if !std::mem::replace(&mut entry.was_missing, true) => return Some(entry),
             (404, Some("no-channel")) | (429 | 500.., _) => {
                 let is_for_group = result.code.as_deref() == Some("group-full") && entry.message.group.is_some();
-                let hold = if is_for_group { Hold::Group } else { Hold::Channel };
+                let of_message = if is_for_group { Hold::Group } else { Hold::Channel };
+                let hold = entry.message.command.map_or(of_message, |_| Hold::Command);
                 let is_late = is_late
                     && result.status >= 500
                     && matches!(result.code.as_deref(), None | Some("unavailable" | "not-confirmed"));
@@ -303,6 +372,20 @@ impl Round {
         None
     }
 
+    /// Takes the receipt of each row. A cancel that has deleted tasks is new to the queue. If a later row of its group is not, its task
+    /// was there before the cancel.
+    fn may_have_been_cancelled(&mut self, entry: &Entry, receipt: &Reply) -> bool {
+        if entry.message.command == Some(Command::Cancel) && receipt.clients > 0 {
+            self.cancelled.insert(entry.lane(Hold::Group), BTreeSet::new());
+        }
+        if entry.message.command.is_some() || self.cancelled.is_empty() {
+            return false;
+        }
+        let key = entry.message.key.as_ref().unwrap_or(&entry.row.key);
+        self.cancelled.get_mut(&entry.lane(Hold::Group)).is_some_and(|keys| keys.insert(key.clone()))
+            && receipt.repeated
+    }
+
     /// Ends a complete round. Returns the changes of the rows that stay in the table, and what has become of each lane that was read.
     pub(crate) fn finish(mut self) -> (Vec<Move>, BTreeMap<String, Progress>) {
         let mut held = std::mem::take(&mut self.held);
@@ -315,7 +398,9 @@ impl Round {
                 Some(_) if !entry.is_uncertain && entry.is_absent => Some(false),
                 Some(_) => None,
             };
-            let lane = if entry.row.lane == of_group && of_group != of_channel {
+            let lane = if entry.message.command.is_some() {
+                entry.lane(Hold::Command)
+            } else if entry.row.lane == of_group && of_group != of_channel {
                 of_group
             } else if hold == Hold::Channel || closed.contains(&of_channel) {
                 closed.insert(of_channel.clone());

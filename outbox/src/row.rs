@@ -21,16 +21,28 @@ pub(crate) const OPTIONS_BYTES_MAX: usize = 4 << 10;
 /// No valid group is longer.
 const GROUP_BYTES_MAX: usize = 256;
 
+const HEX: &str = "The data was passed as bytes, which PostgreSQL has turned into hexadecimal text. Pass a string, or Base64 with the option \
+                   \"type\":\"binary\". To publish this text as it is, add \"type\":\"text\".";
+const TYPES: &str = "The option \"type\" must be \"text\", \"binary\", \"cancel-group\" or \"recheck\".";
+
 /// Why a row waits, for the log.
 pub(crate) const LOCKED: &str = "Another transaction locks the row.";
 
-/// The channel of a waiting lane, which is `wait CHANNEL` or `wait CHANNEL GROUP`.
+/// Why a command stays refused.
+pub(crate) const STAYS_REFUSED: &str = "409 conflict: A command that was refused never runs, because it could hit later tasks. Delete its row, and insert a new one.";
+
+/// The channel of a waiting lane. That is `wait CHANNEL` or `wait CHANNEL GROUP` for messages, `wait CHANNEL GROUP command` for cancels,
+/// and `wait CHANNEL * command` for rechecks.
 pub(crate) fn channel_of(lane: &str) -> &str {
     lane.split(' ').nth(1).unwrap_or_default()
 }
 
+pub(crate) fn is_of_channel(lane: &str) -> bool {
+    lane.split(' ').count() == 2
+}
+
 pub(crate) fn is_of_group(lane: &str) -> bool {
-    lane.split(' ').nth(2).is_some()
+    lane.split(' ').count() == 3
 }
 
 /// A row as it was read. Its ages are by the database's clock.
@@ -65,6 +77,20 @@ pub(crate) enum Guard {
     Nothing,
 }
 
+/// What a row does instead of being published. Its option `type` says that, so that release 0.12 refuses the row.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Command {
+    Cancel,
+    Recheck,
+}
+
+impl Command {
+    /// Any other option would be without effect.
+    fn options(self) -> [&'static str; 3] {
+        ["type", if self == Command::Cancel { "group" } else { "user" }, "key"]
+    }
+}
+
 /// The message of a row. The node checks its options, so this reads only those that it must change or know.
 #[derive(Debug)]
 pub(crate) struct Message {
@@ -72,10 +98,24 @@ pub(crate) struct Message {
     /// The options that are the same in each attempt, each after a comma.
     fields: String,
     /// The key of the options, as JSON.
-    key: Option<String>,
+    pub(crate) key: Option<String>,
     /// What remained of the delay when the row was read.
     delay: Option<Duration>,
     pub(crate) group: Option<String>,
+    pub(crate) command: Option<Command>,
+}
+
+/// Whether the text is what PostgreSQL makes of a `bytea`.
+fn is_hex(data: &str) -> bool {
+    let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    data.strip_prefix("\\x").is_some_and(|digits| digits.len().is_multiple_of(2) && digits.bytes().all(is_digit))
+}
+
+/// The text of a string or a number. It becomes a part of a lane's name, which the database must be able to store.
+fn group_name(json: &str) -> String {
+    let text =
+        serde_json::from_str::<String>(json).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_graphic()));
+    text.unwrap_or_else(|| json.trim_matches('"').to_owned())
 }
 
 pub(crate) fn too_large() -> String {
@@ -102,15 +142,36 @@ impl Message {
         if options.len() > OPTIONS_BYTES_MAX {
             return Err(format!("413 too-large: The options exceed {OPTIONS_BYTES_MAX} bytes."));
         }
-        let options: Option<BTreeMap<String, &RawValue>> =
-            serde_json::from_str(options).map_err(|_| malformed("The options must be a JSON object."))?;
+        // Many libraries encode a text for a column of JSON once more.
+        let decoded = serde_json::from_str::<String>(options).ok();
+        let options: Option<BTreeMap<String, &RawValue>> = serde_json::from_str(decoded.as_deref().unwrap_or(options))
+            .map_err(|_| malformed("The options must be a JSON object."))?;
+        let given = || options.iter().flatten().map(|(name, value)| (name, value.get()));
+        let kind = given().find(|(name, value)| (settings.is_same_name)(name, "type") && *value != "null");
+        let command = match kind.map(|(_, value)| value) {
+            Some("\"cancel-group\"") => Some(Command::Cancel),
+            Some("\"recheck\"") => Some(Command::Recheck),
+            Some("\"text\"") => None,
+            _ if is_hex(&data) => return Err(malformed(HEX)),
+            Some("\"binary\"") | None => None,
+            Some(_) => return Err(malformed(TYPES)),
+        };
         let (mut fields, mut key, mut delay, mut group) = (String::new(), None, None, None);
-        for (name, value) in options.iter().flatten().map(|(name, value)| (name, value.get())) {
-            let is = |field| (settings.is_same_name)(name, field);
+        for (name, value) in given() {
+            let is = |field: &str| (settings.is_same_name)(name, field);
             if let Some(field) = ["channel", "channels", "data", "resent"].into_iter().find(|field| is(field)) {
                 return Err(malformed(&format!("The options must not have the field \"{field}\".")));
-            } else if is("group") && value != "null" && value.len() <= GROUP_BYTES_MAX {
-                group = Some(value.trim_matches('"').to_owned());
+            } else if let Some(allowed) = command
+                .map(Command::options)
+                .filter(|allowed| value != "null" && !allowed.iter().any(|field| is(field)))
+            {
+                return Err(malformed(&format!(
+                    "This command has no option {}, but only {}.",
+                    json!(name),
+                    allowed.join(", ")
+                )));
+            } else if is("group") && value != "null" {
+                group = Some(group_name(value)).filter(|group| group.len() <= GROUP_BYTES_MAX);
             } else if is("key") && key.is_none() {
                 key = (value != "null").then(|| value.to_owned());
                 continue;
@@ -123,7 +184,10 @@ impl Message {
             }
             fields += &format!(",{}:{value}", json!(name));
         }
-        Ok(Message { data, fields, key, delay, group })
+        if command == Some(Command::Cancel) && group.is_none() {
+            return Err(malformed("A cancel needs the option \"group\", with a valid name."));
+        }
+        Ok(Message { data, fields, key, delay, group, command })
     }
 
     /// Appends the JSON object. `elapsed` is the time since the row was read.
@@ -140,7 +204,8 @@ impl Message {
                 None => put_string(body, &row.key),
             }
         }
-        if let Guard::Resent(age) = guard {
+        // A command whose key is forgotten runs again.
+        if let (Guard::Resent(age), None) = (guard, self.command) {
             body.extend(format!(",\"resent\":{}", (age + elapsed).as_millis()).as_bytes());
         }
         // A delay that has passed stays a delay, so that a channel that is no queue refuses the row however late it is read.

@@ -4,7 +4,10 @@
 //! requires, and a node that freezes cannot leave it open. A query that writes returns little, because the server sends its result before
 //! it commits, and would hold its locks while a frozen node does not read.
 
-use std::collections::BTreeSet;
+mod inspection;
+mod tables;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -12,8 +15,10 @@ use serde_json::{Value, json};
 
 use crate::interface::LEASE;
 use crate::ownership::{Holder, Standing};
-use crate::row::{CHANNEL_BYTES_MAX, NEW, OPTIONS_BYTES_MAX, REFUSED, Row, WAIT};
-use crate::statement::{Counts, Failure, LaneRead, Lease, Move, READ_BYTES, Reply, Scope, Statement};
+use crate::row::{CHANNEL_BYTES_MAX, NEW, OPTIONS_BYTES_MAX, REFUSED, Row, STAYS_REFUSED, WAIT};
+use crate::statement::{Cancel, Counts, Failure, LaneRead, Lease, Move, READ_BYTES, Reply, Scope, Statement};
+pub use inspection::{Inspection, StuckRow};
+pub use tables::Tables;
 
 /// How long a query may take.
 pub const TIMEOUT: Duration = Duration::from_secs(15);
@@ -21,8 +26,6 @@ pub const TIMEOUT: Duration = Duration::from_secs(15);
 const SMALL_BYTES: usize = 2 << 10;
 /// The most rows that a survey counts.
 const SURVEY_ROWS_MAX: usize = 1_000_000;
-/// PostgreSQL cuts a name after 63 bytes, and that of the lease table is 6 longer.
-const NAME_BYTES_MAX: usize = 57;
 /// The pause between two looks of a statement that waits for a row, in seconds. It is ten times the last look if that is longer.
 const WAIT_STEP: f64 = 0.016;
 
@@ -35,6 +38,12 @@ const SETTINGS: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCA
                         SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off;";
 /// Release 0.12 neither expires a lease that it releases, nor waits to be asked for one that it offers.
 const IS_FREE: &str = "(l.expires < clock_timestamp() OR l.offered AND strpos(l.holder, '/') = 0)";
+
+/// The group of a row whose options have been accepted. They may have been encoded twice, and the node ignores the case of a name.
+const GROUP: &str = "(SELECT o.value FROM jsonb_each_text(CASE WHEN options #>> '{}' ~ '[{]' THEN (options #>> '{}')::jsonb END) o \
+                     WHERE lower(translate(o.key, '-_ ', '')) = 'group' LIMIT 1)";
+/// It must not fail for options that are no JSON object.
+const IS_COMMAND: &str = r#"options #>> '{}' ~* '"type"[[:space:]]*:[[:space:]]*"(cancel-group|recheck)"'"#;
 
 /// A connection to PostgreSQL.
 pub trait Connection {
@@ -57,43 +66,6 @@ pub fn failure(state: &str, message: &str) -> Failure {
             Failure::Outage(format!("{message}; \"wrs outbox schema\" prints the SQL that creates it"))
         }
         _ => Failure::Outage(message.to_owned()),
-    }
-}
-
-/// The quoted names of both tables.
-#[derive(Clone, Debug)]
-pub struct Tables {
-    rows: String,
-    lease: String,
-}
-
-impl Tables {
-    /// Reads `NAME` or `SCHEMA.NAME`.
-    ///
-    /// # Errors
-    /// Why it is invalid.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        fn unquoted(part: &str) -> &str {
-            part.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(part)
-        }
-        let is_valid = |part: &&str| (1..=NAME_BYTES_MAX).contains(&part.len()) && !part.contains(char::is_control);
-        let parts: Vec<&str> = text.split('.').map(unquoted).collect();
-        if parts.len() > 2 || !parts.iter().all(is_valid) {
-            return Err(format!("WRS_OUTBOX_TABLE must be NAME or SCHEMA.NAME, each of 1 to {NAME_BYTES_MAX} bytes"));
-        }
-        let name = parts.iter().map(|part| part.replace('"', "\"\"")).collect::<Vec<_>>().join("\".\"");
-        Ok(Tables { rows: format!("\"{name}\""), lease: format!("\"{name}_lease\"") })
-    }
-
-    /// The quoted name of the outbox.
-    pub fn name(&self) -> &str {
-        &self.rows
-    }
-
-    /// The SQL that creates both.
-    pub fn schema(&self) -> String {
-        let parts = include_str!("schema.sql").split("{table}").map(|part| part.replace("{lease}", &self.lease));
-        parts.collect::<Vec<_>>().join(&self.rows)
     }
 }
 
@@ -158,7 +130,7 @@ pub struct Session<C> {
 }
 
 impl<C: Connection> Session<C> {
-    /// Tries every column and grant. Otherwise a row could be published that cannot be deleted.
+    /// Compares the tables with their schema, and tries every grant. Otherwise a row could be published that cannot be deleted.
     ///
     /// # Errors
     /// Why the tables are not usable.
@@ -171,6 +143,11 @@ impl<C: Connection> Session<C> {
              DO 'BEGIN PERFORM pg_sleep(0); END'; SELECT current_setting('server_encoding') IN ('UTF8', 'SQL_ASCII')"
         );
         let session = Session { connection, tables, data_bytes_max, has_unicode: true };
+        let differences = session.names(&session.tables.differences()).await?;
+        if !differences.is_empty() {
+            let differences = Vec::from_iter(differences).join("; ");
+            return Err(Failure::Outage(format!("{differences}; \"wrs outbox schema\" prints what wrs expects")));
+        }
         let has_unicode = session.call(&trial).await?.first().is_some_and(|row| Self::is_true(row, 0));
         Ok(Session { has_unicode, ..session })
     }
@@ -273,6 +250,7 @@ impl<C: Connection> Session<C> {
             }
             Statement::Delete(published) => self.delete(published).await.map(Reply::Locked),
             Statement::Move { process, moves } => self.move_rows(process, moves).await,
+            Statement::Purge(cancels) => self.purge(cancels).await,
             Statement::Survey { process } => self.survey(process).await,
         }
     }
@@ -497,11 +475,37 @@ impl<C: Connection> Session<C> {
         Ok(if locked.remove("held") { Reply::Locked(locked) } else { Reply::Denied })
     }
 
+    /// It reads the lane of each channel once, for all its groups.
+    async fn purge(&self, cancels: &[Cancel]) -> Result<Reply, Failure> {
+        let rows = &self.tables.rows;
+        let mut bounds = BTreeMap::<&str, BTreeMap<&str, i64>>::new();
+        for Cancel { channel, group, id } in cancels {
+            let bound = bounds.entry(channel).or_default().entry(group).or_insert(*id);
+            *bound = (*id).max(*bound);
+        }
+        let purge = format!(
+            "WITH earlier AS MATERIALIZED (
+                 SELECT c.name, place, NOT EXISTS (SELECT FROM {rows} WHERE ctid = place FOR UPDATE SKIP LOCKED) AS is_locked
+                 FROM jsonb_each({}) c (name, bounds), LATERAL (
+                     SELECT place FROM jsonb_each_text(c.bounds) g (name, bound), LATERAL (
+                         SELECT ctid AS place FROM {rows} WHERE lane = '{WAIT} ' || c.name || ' ' || g.name AND id < g.bound::bigint OFFSET 0) own
+                     UNION ALL
+                     SELECT ctid FROM {rows} WHERE lane = '{WAIT} ' || c.name AND id < (c.bounds ->> {GROUP})::bigint OFFSET 0) found),
+             deleted AS (DELETE FROM {rows} WHERE ctid = ANY(ARRAY(SELECT place FROM earlier WHERE NOT is_locked)) RETURNING 1)
+             SELECT count(*), NULL FROM deleted UNION ALL SELECT DISTINCT 0, name FROM earlier WHERE is_locked",
+            literal(&json!(bounds).to_string())
+        );
+        let found = self.call(&purge).await?;
+        let count = found.iter().filter_map(|row| Self::field::<u64>(row, 0)).sum();
+        Ok(Reply::Purged(count, found.iter().filter_map(|row| Self::field(row, 1)).collect()))
+    }
+
     async fn survey(&self, process: &str) -> Result<Reply, Failure> {
         let (Tables { rows, lease }, is_refused) = (&self.tables, is_refused());
         // Only one row with an id can be new at a time.
         let retry = format!(
-            "UPDATE {rows} SET lane = '{NEW}' WHERE ctid = ANY(ARRAY(SELECT DISTINCT ON (id) ctid FROM (
+            "UPDATE {rows} SET lane = CASE WHEN {IS_COMMAND} THEN lane ELSE '{NEW}' END, error = CASE WHEN {IS_COMMAND} THEN '{STAYS_REFUSED}' END
+             WHERE ctid = ANY(ARRAY(SELECT DISTINCT ON (id) ctid FROM (
                  SELECT id, ctid FROM {rows} r WHERE {is_refused} AND error IS NULL
                      AND NOT EXISTS (SELECT FROM {rows} WHERE lane = '{NEW}' AND id = r.id OFFSET 0) FOR UPDATE SKIP LOCKED) cleared));"
         );

@@ -46,6 +46,17 @@ pub struct Move {
     pub is_uncertain: Option<bool>,
 }
 
+/// A cancel that waits in its own lane.
+#[derive(Clone, Debug)]
+pub struct Cancel {
+    /// Its channel.
+    pub channel: String,
+    /// Its group.
+    pub group: String,
+    /// Its row's id.
+    pub id: i64,
+}
+
 /// Each variant names its [`Reply`].
 #[derive(Clone, Debug)]
 #[expect(missing_docs, reason = "each variant describes its fields")]
@@ -77,7 +88,9 @@ pub enum Statement {
     Delete(Arc<[Row]>),
     /// Moves rows if this process has the lease. If one is locked, no row of its channel moves. `Locked` or `Denied`.
     Move { process: String, moves: Arc<[Move]> },
-    /// Makes the rows whose error was cleared new again, and stores the counts in the lease. `Counted` or `Denied`.
+    /// Deletes the waiting messages that precede these cancels in their groups, unless they are locked. `Purged`.
+    Purge(Arc<[Cancel]>),
+    /// Makes the messages whose error was cleared new again, and stores the counts in the lease. `Counted` or `Denied`.
     Survey { process: String },
 }
 
@@ -130,6 +143,8 @@ pub enum Reply {
     Lanes(BTreeSet<String>),
     /// The keys of the rows that another transaction locks.
     Locked(BTreeSet<String>),
+    /// The number of deleted rows, and the channels with a row that another transaction locks.
+    Purged(u64, BTreeSet<String>),
     /// With the lowest id of a new row.
     Counted(Counts, Option<i64>),
 }

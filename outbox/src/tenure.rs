@@ -3,7 +3,7 @@
 //! The streams and the chores take turns on the one connection to the database. A round has these stages:
 //!
 //! ```text
-//! read ─► find occupied lanes ─► claim ─► send ─► delete and move
+//! read ─► purge for cancels, find occupied lanes ─► claim ─► send ─► delete and move
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use crate::deletions::{Deletions, Source};
 use crate::floor::Floor;
-use crate::interface::{Action, LEASE, Metrics, PATIENCE, Request, Stream, TICK, Time};
+use crate::interface::{Action, LEASE, Metrics, Note, PATIENCE, Request, Stream, TICK, Time};
 use crate::lanes::Lanes;
 use crate::notes::Notes;
 use crate::ownership::Holder;
 use crate::round::{Progress, Round};
 use crate::row::{LOCKED, NEW, REFUSED, Row};
 use crate::settings::Settings;
-use crate::statement::{Failure, LaneRead, Move, READ_BYTES, Reply, Statement, halve};
+use crate::statement::{Cancel, Failure, LaneRead, Move, READ_BYTES, Reply, Statement, halve};
 
 /// The time between two reads of new rows, unless the first was full. The timer adds up to a millisecond.
 const POLL: Duration = Duration::from_millis(7);
@@ -79,6 +79,7 @@ struct Slot {
     progress: BTreeMap<String, Progress>,
     /// They stay here until their statement has a result.
     moves: VecDeque<Arc<[Move]>>,
+    purges: VecDeque<Arc<[Cancel]>>,
 }
 
 /// The state that is valid only while no other node forwards.
@@ -231,6 +232,7 @@ impl Tenure {
                 let scope = self.floor.scope(&self.stalled | cx.deletions.blocked());
                 Some(Statement::ReadNew { scope, count: cx.settings.rows_max })
             }
+            Stage::Read(_) if let Some(cancels) = slot.purges.front() => Some(Statement::Purge(cancels.clone())),
             Stage::Read(round) => Some(Statement::Occupied(round.lanes_ahead())),
             Stage::Storing => {
                 Some(Statement::Move { process: cx.settings.process.clone(), moves: slot.moves.front()?.clone() })
@@ -297,6 +299,7 @@ impl Tenure {
                     slot.stage = Stage::Ready(round);
                 }
             }
+            (Statement::Purge(cancels), result) => self.on_purged(stream, &cancels, result, &mut cx.notes),
             (Statement::Move { moves, .. }, result) => self.on_moved(now, stream, &moves, result, &mut cx.notes),
             (_, other) => return Err(other.map_or_else(String::from, |reply| format!("{reply:?} was not expected"))),
         }
@@ -305,9 +308,45 @@ impl Tenure {
 
     fn begin_round(&mut self, start: Time, stream: Stream, rows: Vec<Row>, cx: &mut Context) {
         let round = Round::new(rows, &cx.settings, &mut cx.notes);
-        let may_overtake = self.lanes.may_have_rows() && !round.lanes_ahead().is_empty();
+        let cancels = round.waiting_cancels();
+        let may_overtake = !cancels.is_empty() || self.lanes.may_have_rows() && !round.lanes_ahead().is_empty();
         let slot = self.slots.entry(stream).or_default();
+        slot.purges.extend((!cancels.is_empty()).then(|| cancels.into()));
         (slot.start, slot.stage) = (start, if may_overtake { Stage::Read(round) } else { Stage::Ready(round) });
+    }
+
+    /// A cancel waits while an earlier row of its group could not be deleted, or another round may still publish one.
+    fn on_purged(&mut self, stream: Stream, cancels: &[Cancel], result: Result<Reply, Failure>, notes: &mut Notes) {
+        let mut lowest = BTreeMap::new();
+        for slot in self.slots.iter().filter(|(other, _)| **other != stream).map(|(_, slot)| slot) {
+            let (Stage::Read(round) | Stage::Ready(round) | Stage::Sent(round, _)) = &slot.stage else { continue };
+            for (channel, group, id) in round.open_tasks() {
+                let known = lowest.entry((channel.to_owned(), group.to_owned())).or_insert(id);
+                *known = id.min(*known);
+            }
+        }
+        let slot = self.slots.entry(stream).or_default();
+        slot.purges.pop_front();
+        let channel = cancels.last().map(|cancel| cancel.channel.clone()).unwrap_or_default();
+        let (kept, reason) = match result {
+            Ok(Reply::Purged(count, locked)) => {
+                notes.cancelled = Note { count: notes.cancelled.count + count, channel, reason: String::new() };
+                (locked, LOCKED.to_owned())
+            }
+            Ok(other) => return debug_assert!(false, "{other:?} is no result of a purge"),
+            Err(failure) => match halve(cancels, |cancel| &cancel.channel) {
+                Some(halves) => return slot.purges.extend(halves),
+                None => (BTreeSet::from([channel]), failure.into()),
+            },
+        };
+        if let Some(channel) = kept.last().cloned() {
+            notes.waiting = Note { count: notes.waiting.count + 1, channel, reason };
+        }
+        if let Stage::Read(round) = &mut slot.stage {
+            round.hold_cancels(|Cancel { channel, group, id }| {
+                kept.contains(channel) || lowest.get(&(channel.clone(), group.clone())).is_some_and(|other| other < id)
+            });
+        }
     }
 
     fn on_moved(

@@ -131,6 +131,16 @@ fn options_cannot_change_what_a_row_is() {
 }
 
 #[test]
+fn options_may_be_encoded_twice_and_bytes_are_refused() {
+    let twice = message(row(1, "a", json!(r#"{"group":"a\u003db"}"#)), Guard::Key, 0).unwrap();
+    assert_eq!(twice["group"], "a=b");
+    let with_data =
+        |data: &str, options| message(Row { data: Some(data.to_owned()), ..row(1, "a", options) }, Guard::Key, 0);
+    assert!(with_data(r"\x7b7d", Value::Null).unwrap_err().contains("as bytes"));
+    assert!(with_data(r"\x7b7d", json!({"type": "text"})).is_ok() && with_data(r"\x7b7", Value::Null).is_ok());
+}
+
+#[test]
 fn a_refused_row_holds_up_nothing_and_a_waiting_one_only_its_channel() {
     let (outcome, _) = play(round(rows("a b c a b c")), |message| match id_of(message) {
         1 => (409, Some("closed")),
@@ -218,11 +228,11 @@ fn the_floor_follows_removed_rows_up_to_the_first_missing_id() {
 
 #[test]
 fn names_and_texts_are_quoted() {
-    let tables = Tables::parse("\"App\".out\"; {lease}").unwrap();
+    let tables = Tables::parse("\"App\".out\"; {lease}", None).unwrap();
     assert_eq!(tables.name(), r#""App"."out""; {lease}""#);
     assert!(tables.schema().contains(r#"CREATE TABLE "App"."out""; {lease}_lease" ("#));
     for name in ["", "a.", "a.b.c", "a\nb", &"x".repeat(58)] {
-        assert!(Tables::parse(name).is_err(), "{name}");
+        assert!(Tables::parse(name, None).is_err(), "{name}");
     }
     assert_eq!(literal("a'b\\'\0"), r"E'a''b\\'''");
 }

@@ -7,6 +7,7 @@ import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
+from datetime import UTC, datetime
 
 import pytest
 import trustme
@@ -88,7 +89,64 @@ def test_check_names_what_is_wrong(stack: ExitStack, binary: str, db: Database) 
 def test_rows_that_a_policy_hides_are_not_taken_for_an_empty_table(binary: str, db: Database) -> None:
     db.query("ALTER TABLE wrs_outbox ENABLE ROW LEVEL SECURITY")
     status, output = check(binary, db.url())
-    assert status == 1 and "row-level security" in output, output
+    assert status == 1 and "row-level security" in output and "BYPASSRLS" in output, output
+
+
+def test_a_changed_table_is_refused_with_its_column(binary: str, postgres: Postgres) -> None:
+    for change, cause in {
+        "ALTER id DROP IDENTITY": "column id",
+        "ALTER id SET CACHE 20": "CACHE 1",
+        "ALTER xact SET DEFAULT 0": "column xact",
+        "ALTER inserted TYPE timestamp": "column inserted",
+        "ALTER data TYPE jsonb USING data::jsonb": "column data",
+        'ALTER lane TYPE text COLLATE "default"': "column lane",
+        "DROP CONSTRAINT wrs_outbox_pkey, ADD PRIMARY KEY (id)": "PRIMARY KEY (lane, id)",
+        "DROP sent": "column sent",
+        "SET UNLOGGED": "unlogged",
+        "ADD note text, ALTER channel TYPE varchar(300), ALTER inserted SET DEFAULT CURRENT_TIMESTAMP": "is usable",
+    }.items():
+        db = Database(postgres).create_tables(binary)
+        db.query(f"ALTER TABLE wrs_outbox {change}")
+        status, output = check(binary, db.url())
+        assert (status, cause in output) == (int(cause != "is usable"), True), (change, output)
+
+
+def test_the_schema_revokes_default_grants(binary: str, postgres: Postgres) -> None:
+    db = Database(postgres)
+    db.query("""
+        CREATE ROLE anon; CREATE ROLE "Back up";
+        ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO anon, "Back up", PUBLIC;
+        ALTER DEFAULT PRIVILEGES GRANT ALL ON SEQUENCES TO anon, "Back up";
+    """)
+    db.create_tables(binary)
+    rights = "SELECT DISTINCT grantee::regrole || ' ' || privilege_type FROM pg_class, aclexplode(relacl) WHERE relname LIKE 'wrs_outbox%%' AND grantee NOT IN (relowner, %s::regrole)"
+    assert db.query(rights, db.role) == ['"Back up" SELECT']
+
+
+def test_a_client_certificate_and_the_schema_of_prisma(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
+    db, authority = Database(Postgres(stack, tcp=True)), trustme.CA()
+    db.query(f"CREATE SCHEMA app; {subprocess.check_output([binary, 'outbox', 'schema'], env={'WRS_OUTBOX': db.url('schema=app')}, text=True)}")
+    db.query(f"GRANT USAGE ON SCHEMA app TO {db.role}; GRANT ALL ON app.wrs_outbox, app.wrs_outbox_lease TO {db.role}")
+    authority.cert_pem.write_to_path(db.postgres.folder / "clients.pem")
+    (db.postgres.folder / "pg_hba.conf").write_text("local all all trust\nhostssl all all 127.0.0.1/32 cert\n")
+    with db.connect(autocommit=True) as connection:
+        connection.execute("ALTER SYSTEM SET ssl_ca_file = 'clients.pem'")
+        connection.execute("SELECT pg_reload_conf()")
+    authority.issue_cert(common_name=db.role).private_key_and_cert_chain_pem.write_to_path(both := tmp_path / "client.pem")
+    eventually(lambda: "client certificate" in check(binary, db.url("schema=app"))[1], lambda: check(binary, db.url("schema=app")))
+    status, output = check(binary, db.url(f"schema=app&sslcert={both}&sslkey={both}"))
+    assert status == 0 and '"app"."wrs_outbox" is usable' in output, output
+
+
+def test_an_expired_certificate_is_refused_although_it_is_listed(stack: ExitStack, binary: str) -> None:
+    db = Database(Postgres(stack, tcp=True)).create_tables(binary)
+    expired = trustme.CA().issue_cert("localhost", not_before=datetime(2020, 1, 1, tzinfo=UTC), not_after=datetime(2021, 1, 1, tzinfo=UTC))
+    expired.cert_chain_pems[0].write_to_path(listed := db.postgres.folder / "server.crt")
+    expired.private_key_pem.write_to_path(db.postgres.folder / "server.key")
+    db.query("SELECT pg_reload_conf()")
+    url = db.url(f"sslmode=verify-full&sslrootcert={listed}")
+    eventually(lambda: "has expired" in check(binary, url)[1], lambda: check(binary, url))
+    assert check(binary, db.url("sslmode=require"))[0] == 0
 
 
 def test_a_table_of_another_schema_is_a_quoted_identifier(stack: ExitStack, binary: str, postgres: Postgres, tmp_path: pathlib.Path) -> None:
@@ -111,6 +169,7 @@ def test_the_server_serves_without_its_database_or_table(stack: ExitStack, binar
         node.server.logged("outbox-unavailable.*refused")
         assert node.request("POST", "/channels/log:1/messages", data="served").ok
         assert node.metric("connected") == 0
+        assert (listed := node.request("GET", "/outbox")).status_code == 503 and "refused" in listed.json()["detail"]
     finally:
         postgres.start()
     node.server.logged("outbox-unavailable.*does not exist")

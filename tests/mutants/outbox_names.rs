@@ -58,5 +58,10 @@ mutants! {
     MergeLosesTable, "The table does not follow a merge.";
     RestoredTakesTable, "A restored installation takes a table without an owner.";
     IgnoresOwner, "Any server takes a free lease.";
+    CancelPassesItsGroup, "A cancel is sent before the earlier rows of its round.";
+    CancelPurgesNothing, "A waiting cancel leaves the earlier rows of its group.";
+    CancelPassesOtherRound, "A cancel does not wait for an earlier row that another round is sending.";
+    PassesWaitingCancel, "A message does not wait for a cancel of its group.";
+    RecheckWaits, "A recheck waits behind the rows of its channel.";
     OneRowFailsAll, "A row whose deletion fails blocks every channel of its statement.";
 }

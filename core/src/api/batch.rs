@@ -34,7 +34,7 @@ pub const PAIRS_MAX: usize = 1_000;
 /// The address of a client inside the node's own process. No real peer has it, because routers discard it (RFC 6666).
 ///
 /// It confers no rights. In a batch from it, the first failure of a channel gives the channel's later messages 424, and each failure has
-/// its `detail`.
+/// its `detail`. An unknown field is an error, and a message can be a command.
 pub const OWN_CLIENT: IpAddr = IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1));
 /// The header that limits a batch from [`OWN_CLIENT`]. It has the [`Time`](crate::time::Time) after which nothing more is published, a
 /// space, and how long the batch may take. Both are in nanoseconds.
@@ -47,6 +47,13 @@ const CHANNEL_BYTES_MAX: usize = 1_024;
 const RESPONSE_BYTES: usize = 128;
 const RESULT_BYTES: usize = 96;
 
+/// What a message from [`OWN_CLIENT`] does instead of being published. Its field `type` says that.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Command {
+    CancelGroup,
+    Recheck,
+}
+
 /// A message of a batch.
 #[derive(Debug)]
 pub(crate) struct BatchEntry {
@@ -54,6 +61,7 @@ pub(crate) struct BatchEntry {
     pub(crate) message: JsonMessage,
     /// A channel token for this message only. It is hashed once, because it can be long and is checked for each channel.
     pub(crate) token: Option<TokenHash>,
+    pub(crate) command: Option<Command>,
 }
 
 /// A message for one channel.
@@ -91,6 +99,7 @@ impl BatchRequest {
 #[derive(Clone, Debug)]
 pub(crate) struct Receipt {
     pub(crate) cursor: Option<Cursor>,
+    /// For a command, the tasks that it has deleted.
     pub(crate) clients: u64,
     pub(crate) task: Option<Arc<TaskOptions>>,
     pub(crate) repeat: Option<Repeat>,
@@ -101,6 +110,7 @@ pub(crate) struct Receipt {
 pub(crate) fn read_batch(
     head: &RequestHead,
     body: &[u8],
+    is_own: bool,
     config: &Config,
     warnings: &mut Warnings,
 ) -> Result<BatchRequest, Problem> {
@@ -116,8 +126,9 @@ pub(crate) fn read_batch(
         let index = request.entries.len();
         // A key is ASCII, so the first byte keeps this input apart from every key of a single message.
         let key = key.map(|key| KeyName::Own(digest(&[&[0xFD], &key.to_le_bytes(), &(index as u64).to_le_bytes()])));
-        let defaults = Defaults { wait, key, resent_ms, trace: None };
-        let (channels, mut entry) = read_entry(fields, defaults, config).map_err(|problem| locate(index, problem))?;
+        let defaults = Defaults { wait, key, resent_ms, ..Defaults::default() };
+        let (channels, mut entry) =
+            read_entry(fields, defaults, is_own, config).map_err(|problem| locate(index, problem))?;
         let own = &mut entry.message.options.meta;
         own.user = own.user.take().or_else(|| meta.user.clone());
         own.name = own.name.take().or_else(|| meta.name.clone());
@@ -135,7 +146,7 @@ pub(crate) fn read_batch(
         Some(entries) => entries.iter().try_for_each(add)?,
         // Reading one level at a time finds what is wrong or unknown, and where.
         None => {
-            let mut judge = Judge::new(&tables::BATCH_ENTRY, "messages[]");
+            let mut judge = Judge::new(&tables::BATCH_ENTRY, if is_own { "" } else { "messages[]" }).strict_if(is_own);
             for (index, entry) in listed_entries(body, warnings)?.into_iter().enumerate() {
                 add(&entry_fields(entry, &mut judge).map_err(|problem| locate(index, problem))?)?;
             }
@@ -224,17 +235,27 @@ fn channel_names(value: Option<&RawValue>) -> Result<ChannelNames, Problem> {
     }
 }
 
-fn read_entry(given: &Given, defaults: Defaults, config: &Config) -> Result<(ChannelNames, BatchEntry), Problem> {
+fn read_entry(
+    given: &Given,
+    defaults: Defaults,
+    is_own: bool,
+    config: &Config,
+) -> Result<(ChannelNames, BatchEntry), Problem> {
     let channels = channel_names(given.json(&opt::CHANNEL_LIST))?;
     let trace = str_field(given, &opt::TRACEPARENT).ok().flatten().and_then(|parent| {
         TraceContext::parse(&parent, &str_field(given, &opt::TRACESTATE).ok().flatten().unwrap_or_default())
     });
-    let mut message = JsonMessage::parse(given, Defaults { trace, ..defaults }, config)?;
+    let command = match given.json(&opt::TYPE).filter(|_| is_own).map(RawValue::get) {
+        Some("\"cancel-group\"") => Some(Command::CancelGroup),
+        Some("\"recheck\"") => Some(Command::Recheck),
+        _ => None,
+    };
+    let mut message = JsonMessage::parse(given, Defaults { trace, is_command: command.is_some(), ..defaults }, config)?;
     let user = given.json(&opt::USER).map(user_field).transpose()?.flatten();
     user.as_deref().map_or(Ok(()), check_user)?;
     message.options.meta.user = user.map(Into::into);
     let token = str_field(given, &opt::TOKEN)?.as_deref().map(TokenHash::of);
-    Ok((channels, BatchEntry { message, token }))
+    Ok((channels, BatchEntry { message, token, command }))
 }
 
 /// Writes the body of a response, with the channel and the outcome of each pair. Its `message` explains the first failure.

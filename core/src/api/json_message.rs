@@ -48,6 +48,8 @@ pub(crate) struct Defaults {
     pub(crate) key: Option<KeyName>,
     pub(crate) resent_ms: Option<u32>,
     pub(crate) trace: Option<TraceContext>,
+    /// Whether the field `type` names a command of the outbox, which has no payload.
+    pub(crate) is_command: bool,
 }
 
 impl JsonMessage {
@@ -56,6 +58,7 @@ impl JsonMessage {
         let text = || members::string(data).map(Cow::into_owned).ok_or_else(|| not_a_string(&opt::DATA));
         let string = data.get().strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
         let (kind, payload): (Kind, Vec<u8>) = match str_field(given, &opt::TYPE)?.as_deref() {
+            _ if defaults.is_command => (Kind::Text, Vec::new()),
             None | Some("text") if let Some(string) = string => {
                 (Kind::Text, unescape(string.as_bytes()).map_or_else(|| text().map(String::into_bytes), Ok)?)
             }

@@ -39,6 +39,11 @@ pub(crate) fn scope_key(key: u128, grant: &Grant) -> u128 {
     }
 }
 
+/// Keeps the key of a cancellation apart from that of a message.
+pub(crate) fn cancel_key(key: KeyName) -> u128 {
+    digest(&[&[0xFB], &key.digest().to_le_bytes()])
+}
+
 /// The first 128 bits of the SHA-256 of the concatenated parts.
 pub(super) fn digest(parts: &[&[u8]]) -> u128 {
     let digest = parts.iter().fold(Sha256::new(), Sha256::chain_update).finalize();

@@ -136,7 +136,7 @@ fn read_cancel_all(given: &Given) -> Result<Operation, Problem> {
         (Some(list), group, Some(as_of)) => Operation::CancelAsOf { list, group, as_of, progress: None },
         (Some(list), Some(group), None) => Operation::CancelGroup(list, group, None),
         (Some(list), None, None) => Operation::CancelAll(list, None),
-        (None, Some(group), as_of) => Operation::CancelWholeGroup { group, as_of, progress: None },
+        (None, Some(group), as_of) => Operation::CancelWholeGroup { group, as_of, progress: None, key: None },
         (None, None, _) => {
             let detail =
                 format!("The parameter \"state\" is missing; without a \"group\", it must be {STATES_ALLOWED}.");

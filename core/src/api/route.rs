@@ -51,6 +51,7 @@ pub(crate) enum Route<'p> {
     RecoverStorage,
     CanStop,
     Backup,
+    Outbox,
     Page(Page),
     /// The name of a file that the OpenAPI page loads. It may not exist.
     DocsAsset(&'p str),

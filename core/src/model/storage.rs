@@ -163,6 +163,12 @@ pub(crate) enum StorageRequest {
         details: TakeDetails,
     },
     Write(Operation),
+    /// Does a step of cancelling a group, unless a cancellation with this idempotency key has finished. Every node must support that.
+    CancelOnce {
+        group: String,
+        key: u128,
+        progress: Option<wrs_storage::protocol::Cancellation>,
+    },
     /// Pauses a group, or else the whole queue. Without a duration, that lasts until it is resumed.
     Pause {
         group: Option<String>,

@@ -9,6 +9,7 @@
 //! advance for copies up to the size of its body, or of a small message. With more, each step waits until there is room. The requests take turns, so
 //! that a short one does not wait for the whole of the long ones.
 
+mod command;
 mod deadline;
 mod gathered;
 mod order;
@@ -37,6 +38,7 @@ use crate::broker::bus::interface::{AdapterId, Key, Notification, PartReceipt, T
 use crate::model::name::ChannelName;
 use crate::telemetry::metrics::Limit;
 use crate::transport::SMALL_MESSAGE;
+use command::Running;
 use deadline::Deadline;
 use gathered::Gathered;
 use request::{Append, Awaited, Batch, Client};
@@ -60,6 +62,8 @@ enum Purpose {
     /// The pair of each part, and the number of parts without a result.
     Multicast(Vec<usize>, usize),
     Creation(ChannelName),
+    /// With its pair.
+    Command(usize, Running),
     /// The user's rights on its channels.
     Rights,
 }
@@ -96,7 +100,8 @@ impl Batches {
     pub(super) fn publish(&mut self, io: &mut Io, request: &HttpRequest) -> Result<(), Problem> {
         let principal = authenticate(io, request.head)?.for_many_channels();
         let mut warnings = crate::api::Warnings::default();
-        let mut content = read_batch(request.head, request.body, io.cx.config, &mut warnings)?;
+        let mut content =
+            read_batch(request.head, request.body, request.from == OWN_CLIENT, io.cx.config, &mut warnings)?;
         for entry in &mut content.entries {
             entry.message.options.add_upload_time(|| io.transport.upload_seconds(request.conn()));
         }
@@ -166,6 +171,9 @@ impl Batches {
             match awaited {
                 Some(Awaited::Receipt(tag, append)) => self.requests.insert(tag.key, (key, Purpose::Receipt(append))),
                 Some(Awaited::Creation(tag, name)) => self.requests.insert(tag.key, (key, Purpose::Creation(name))),
+                Some(Awaited::Command(tag, pair, command)) => {
+                    self.requests.insert(tag.key, (key, Purpose::Command(pair, command)))
+                }
                 None => {}
             }
             if !batch.has_pairs_to_start() {
@@ -221,8 +229,10 @@ impl Batches {
             self.waiting.retain(|other| *other != key);
             let own = self.requests.iter().filter(|(_, (batch, _))| *batch == key);
             for request in own.map(|(request, _)| request).collect::<Vec<_>>() {
-                if let Some((_, Purpose::Multicast(..))) = self.requests.remove(&request) {
-                    io.broker.end_multicast(&mut io.cx, request);
+                match self.requests.remove(&request) {
+                    Some((_, Purpose::Multicast(..))) => io.broker.end_multicast(&mut io.cx, request),
+                    Some((_, Purpose::Command(_, command))) => command.end(io, Tag { adapter: ID, key: request }),
+                    _ => {}
                 }
             }
             batch.end_publishes(io);
@@ -274,6 +284,12 @@ impl Adapter for Batches {
             (Purpose::Receipt(append), result) => {
                 if batch.on_result(io, &append, result) {
                     io.set_deadline(batch.client().conn, batch.timeout(io.cx.now));
+                }
+            }
+            (Purpose::Command(pair, mut command), notification) => {
+                match command.on_broker(io, Tag { adapter: ID, key: request }, notification) {
+                    Some(result) => batch.on_command_result(io, pair, result),
+                    None => return self.requests.insert(request, (key, Purpose::Command(pair, command))),
                 }
             }
             (Purpose::Creation(name), Notification::Opened(result)) => {

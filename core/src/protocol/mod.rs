@@ -34,6 +34,7 @@ mod listeners;
 mod management;
 mod multiplex;
 mod operations;
+mod outbox;
 mod poll;
 mod presence;
 mod publish;
@@ -86,6 +87,7 @@ use listeners::Listeners;
 use management::Management;
 use multiplex::Multiplex;
 use operations::Operations;
+use outbox::OutboxLists;
 use parked::ParkedRequests;
 use poll::Polls;
 use presence::PresenceApi;
@@ -127,6 +129,7 @@ pub(crate) struct Adapters {
     sockjs: SockJs,
     backups: Backups,
     rechecks: Rechecks,
+    outbox: OutboxLists,
     parked: ParkedRequests,
     evictions: Evictions,
     routes: Routes,
@@ -156,6 +159,7 @@ impl Adapters {
             sockjs: SockJs::default(),
             backups: Backups::default(),
             rechecks: Rechecks::default(),
+            outbox: OutboxLists::default(),
             parked: ParkedRequests::default(),
             evictions: Evictions::default(),
             routes: Routes::of(config),
@@ -221,6 +225,7 @@ impl Adapters {
             sockjs::ID => &mut self.sockjs,
             backup::ID => &mut self.backups,
             rechecks::ID => &mut self.rechecks,
+            outbox::ID => &mut self.outbox,
             _ => return None,
         })
     }
@@ -240,6 +245,15 @@ impl Adapters {
     /// Starts the schedules, once the node has some and knows the time.
     pub(crate) fn wake_schedules(&mut self, io: &mut Io) {
         self.queues.wake_schedules(io);
+    }
+
+    pub(crate) fn on_outbox_listed(
+        &mut self,
+        io: &mut Io,
+        request: u64,
+        rows: &Result<crate::host::OutboxRows, String>,
+    ) {
+        self.outbox.on_listed(io, Key(request), rows.as_ref().map_err(String::as_str));
     }
 
     // Input.

@@ -30,6 +30,13 @@ fn unconfirmed() -> Problem {
     Problem::new(StatusCode::GATEWAY_TIMEOUT, "Not all nodes have confirmed the recheck. It is safe to repeat.")
 }
 
+pub(super) fn problem(error: RecheckError) -> Problem {
+    match error {
+        RecheckError::TooMany => Problem::unavailable("Too many rechecks are running. Retry later.", RETRY_AFTER),
+        RecheckError::Unconfirmed => unconfirmed(),
+    }
+}
+
 impl Rechecks {
     /// The caller has checked the API token, and that the node serves.
     pub(super) fn start(&mut self, io: &mut Io, request: &HttpRequest) -> Result<(), Problem> {
@@ -57,13 +64,8 @@ impl Adapter for Rechecks {
             return debug_assert!(false, "{notification:?} was not requested");
         };
         let Some(conn) = self.pending.remove(&key) else { return };
-        let response = match result {
-            Ok(counts) => Ok(Response::data("Success: the rights were checked again.", &counts)),
-            Err(RecheckError::TooMany) => {
-                Err(Problem::unavailable("Too many rechecks are running. Retry later.", RETRY_AFTER))
-            }
-            Err(RecheckError::Unconfirmed) => Err(unconfirmed()),
-        };
+        let response =
+            result.map(|counts| Response::data("Success: the rights were checked again.", &counts)).map_err(problem);
         io.complete(conn, response);
     }
 

@@ -159,7 +159,10 @@ impl Io<'_> {
         if is_routine(head, problem) || self.is_lookup_before_first_use(head, problem) {
             return;
         }
-        let Some(peer) = self.transport.peer_address(conn) else { return };
+        // The outbox has a list of its own, and tries a row many times.
+        let Some(peer) = self.transport.peer_address(conn).filter(|peer| *peer != crate::api::batch::OWN_CLIENT) else {
+            return;
+        };
         let address = client_address(peer, head.headers.all(FieldName::XForwardedFor), &config.trusted_proxies);
         let segment = path.strip_prefix("/channels/").and_then(|rest| rest.split('/').next());
         let channel = segment.and_then(|segment| self.parse_channel_label(segment));

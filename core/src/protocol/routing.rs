@@ -539,6 +539,7 @@ impl Adapters {
             Route::RemoveNode(id) => management.remove_node(io, stream, id)?,
             Route::Recover => management.operate(io, stream, Operation::Recover),
             Route::RecoverStorage => management.recover_storage(io, stream, request.query())?,
+            Route::Outbox => self.outbox.start(io, request)?,
             Route::Backup => self.backups.start(io, request)?,
             Route::CanStop => management.can_stop(io, stream, request.query())?,
 

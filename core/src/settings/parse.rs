@@ -307,7 +307,8 @@ fn read_flag(arg: &str) -> Result<(&'static Variable, Option<String>), ConfigErr
 }
 
 /// The variables of the test servers, which are no settings.
-const TEST_VARIABLES: [&str; 4] = ["WRS_BIN", "WRS_TEST_API_TOKEN", "WRS_TEST_JWT_SECRET", "WRS_TEST_AUTHORIZE_SECRET"];
+const TEST_VARIABLES: [&str; 5] =
+    ["WRS_BIN", "WRS_TEST_OUTBOX", "WRS_TEST_API_TOKEN", "WRS_TEST_JWT_SECRET", "WRS_TEST_AUTHORIZE_SECRET"];
 
 /// The texts of the environment; what begins with `WRS_` and is no variable is a warning.
 fn read_env(env: &Environment, warnings: &mut Vec<String>) -> Result<Texts, ConfigError> {

@@ -33,6 +33,8 @@ pub(super) fn read_secret(row: &Variable, path: &Path, read: ReadFile<'_>) -> Re
     let content = read_text(path, SECRET_FILE_BYTES_MAX, read)?;
     let secret = content.strip_suffix('\n').unwrap_or(&content);
     let secret = secret.strip_suffix('\r').unwrap_or(secret);
+    // White space is no part of a URL.
+    let secret = if row.name == "WRS_OUTBOX" { text::trim(secret) } else { secret };
     if text::trim(secret).is_empty() {
         return Err("the file is empty".to_owned());
     }

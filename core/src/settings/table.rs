@@ -16,8 +16,8 @@ pub(super) const SCHEDULES: &str = "WRS_SCHEDULES";
 
 /// Whether a row decides which sizes, names and claims are valid. A test server takes these, to accept what production accepts.
 pub(super) fn applies_to_tests(row: &Variable) -> bool {
-    const OTHERS: [&str; 5] =
-        ["WRS_MAX_SUBSCRIPTIONS", "WRS_ESCAPES", "WRS_JWT_USER", "WRS_JWT_INFO", "WRS_JWT_MAX_TTL"];
+    const OTHERS: [&str; 6] =
+        ["WRS_MAX_SUBSCRIPTIONS", "WRS_ESCAPES", "WRS_JWT_USER", "WRS_JWT_INFO", "WRS_JWT_MAX_TTL", "WRS_OUTBOX_TABLE"];
     OTHERS.contains(&row.name) || (row.placeholder == "BYTES" && LIMITS.iter().any(|limit| limit.name == row.name))
 }
 
@@ -123,7 +123,7 @@ const SERVICE: &[Variable] = &[
     ),
     switch(
         "WRS_ESCAPES",
-        "Allow escapes such as !3A in names and groups. First pass all ids in them through segment().",
+        "Allow escapes such as !3A in the names of channels. First pass all ids in them through segment().",
         |d, t| put(&mut d.config.escapes, v::switch(t)),
     ),
     value(

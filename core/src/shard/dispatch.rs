@@ -97,6 +97,7 @@ impl Dispatcher<'_> {
             Input::AcceptResumed => io.conns().accept_resumed(),
             Input::Measured { ticket, usage } => io.broker.on_measured(&mut io.cx, ticket, &usage.into()),
             Input::Outbox(outbox) => io.broker.metrics_mut().set_outbox(outbox),
+            Input::OutboxListed { request, rows } => self.adapters.on_outbox_listed(io, request, &rows),
             Input::UrlAnswered { call, answer: response } => io.broker.on_url_response(&mut io.cx, call, response),
             Input::Clock { since_epoch } => {
                 io.transport.set_clock(since_epoch);

@@ -81,6 +81,10 @@ impl<'a> TestServer<'a> {
             format!("--jwt-secret={}", secrets.jwt_secret),
             format!("--authorize-secret={}", secrets.authorize_secret),
         ];
+        // The URL has a password, so it is no argument of the process.
+        flags.extend(
+            std::env::var("WRS_TEST_OUTBOX").ok().filter(|url| !url.is_empty()).map(|url| format!("--outbox={url}")),
+        );
         flags.extend(FIXED_FLAGS.map(str::to_owned));
         load_test_server(flags, std::env::vars_os(), host, read_file)
             .map_err(|error| Failure::bad_configuration(error.to_string()))

@@ -295,6 +295,10 @@ impl<W: Watched> Host for ShardIo<W> {
         }
     }
 
+    fn list_outbox(&mut self, request: u64) {
+        crate::services::outbox::list(request, self.mesh.notifier(self.here));
+    }
+
     fn store(&mut self, store: Store) {
         if let Some(services) = &self.services {
             services.store(store);

@@ -8,9 +8,9 @@ CREATE TABLE {table} (
     channel text NOT NULL,
     data text NOT NULL,
     options jsonb,
-    -- Why the row was refused. Set it to NULL to retry the row.
+    -- Why the row was refused. Set it to NULL to retry a message.
     error text,
-    -- Empty for a new row. Otherwise 'error', 'wait CHANNEL' or 'wait CHANNEL GROUP'.
+    -- Empty for a new row. Otherwise it starts with 'error' or 'wait'.
     lane text COLLATE "C" NOT NULL DEFAULT '',
     -- The time of an attempt whose outcome is unknown.
     sent timestamptz,
@@ -33,3 +33,15 @@ CREATE TABLE {lease} (
     refused bigint NOT NULL DEFAULT 0,
     oldest timestamptz
 );
+
+-- A role that can write publishes with the rights of the API token, so this revokes what the database grants on every new table.
+-- Roles other than PUBLIC, anon and authenticated keep the right to read, which a backup needs.
+DO $wrs$ DECLARE statement text; BEGIN
+    FOR statement IN SELECT DISTINCT 'REVOKE '
+        || CASE WHEN grantee = 0 OR grantee::regrole::text IN ('anon', 'authenticated') THEN 'ALL' ELSE privilege_type END
+        || ' ON ' || oid::regclass || ' FROM ' || CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
+        FROM pg_class, aclexplode(relacl)
+        WHERE oid IN ({table name}::regclass, {lease name}::regclass, pg_get_serial_sequence({table name}, 'id')::regclass)
+            AND grantee <> relowner AND (privilege_type <> 'SELECT' OR grantee = 0 OR grantee::regrole::text IN ('anon', 'authenticated'))
+    LOOP EXECUTE statement; END LOOP;
+END $wrs$;

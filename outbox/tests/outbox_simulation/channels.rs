@@ -36,11 +36,27 @@ pub(crate) struct Record {
     pub(crate) transaction: u64,
     pub(crate) began: Time,
     pub(crate) committed: Option<Time>,
+    /// For a command, whether it has run.
     pub(crate) is_stored: bool,
+    pub(crate) is_cancel: bool,
+    pub(crate) is_recheck: bool,
+    /// Whether its row was deleted for a cancel.
+    pub(crate) is_purged: bool,
     /// When the node has last refused it for lack of room.
     refused: Option<Time>,
     /// Whether the node has said that it cannot tell whether it has the row.
     was_unknown: bool,
+}
+
+impl Record {
+    /// Whether the manual orders it before a row with a higher index.
+    fn precedes(&self, later: &Record) -> bool {
+        self.transaction == later.transaction || self.committed.is_some_and(|time| time < later.began)
+    }
+
+    fn is_open(&self) -> bool {
+        !self.is_stored && !self.is_bad && !self.is_purged
+    }
 }
 
 #[derive(Default, Debug)]
@@ -50,8 +66,10 @@ pub(crate) struct Channels {
     obstacles: Vec<(Place, Obstacle, Time)>,
     /// From when each place must be prompt again.
     free_since: BTreeMap<Place, Time>,
-    /// The groups that have refused a row.
-    were_full: BTreeSet<Place>,
+    /// The same for the cancels of each channel, which need no room.
+    commands_free_since: BTreeMap<String, Time>,
+    /// The groups that have refused a row, or have had a cancel.
+    pub(crate) were_full: BTreeSet<Place>,
     /// Until when each channel has had a row that could not be marked.
     locked_until: BTreeMap<String, Time>,
     /// Until when a failure of a server or of the database excuses any wait.
@@ -70,6 +88,15 @@ impl Channels {
         &self.records[row.key[24..].parse::<usize>().unwrap()]
     }
 
+    /// A row has left the table without being published.
+    pub(crate) fn on_purged(&mut self, row: &Row) {
+        let index = row.key[24..].parse::<usize>().unwrap();
+        let (record, later) = self.records[index..].split_first_mut().unwrap();
+        let cancels = |other: &Record| other.is_cancel && other.place == record.place && other.committed.is_some();
+        assert!(!record.is_cancel && later.iter().any(cancels), "row {index} is deleted without a later cancel");
+        record.is_purged = true;
+    }
+
     pub(crate) fn obstruct(&mut self, place: Place, obstacle: Obstacle, end: Time) {
         // Permitted by docs/spec/transactions.md#waiting-rows: the time after a lock, and after a channel has been slow.
         let grace = match obstacle {
@@ -81,6 +108,10 @@ impl Channels {
         *free_since = (end + grace).max(*free_since);
         if obstacle == Obstacle::Locked {
             self.locked_until.insert(place.0.clone(), *free_since);
+        }
+        if obstacle != Obstacle::Full {
+            let free_since = self.commands_free_since.entry(place.0.clone()).or_default();
+            *free_since = (end + grace).max(*free_since);
         }
         self.obstacles.push((place, obstacle, end));
     }
@@ -107,6 +138,7 @@ impl Channels {
             let (status, code) = match (ended.get(&channel), self.obstacle(now, &(channel.clone(), None))) {
                 (Some(status), _) => (*status, ""),
                 _ if full.contains(&self.records[index].place) => (424, ""),
+                _ if self.records[index].is_recheck => self.attempt(now, index, message),
                 (_, Some(Obstacle::Slow(latency))) if latency >= limit => {
                     duration = limit;
                     (if coin && self.attempt(now, index, message).0 == 200 { 504 } else { 503 }, "")
@@ -138,7 +170,9 @@ impl Channels {
         assert!(record.committed.is_some(), "row {index} is published, but not committed");
         if record.is_stored {
             // Permitted by docs/spec/transactions.md#waiting-rows: a locked row is repeated with only its key.
-            assert!(resent.is_some() || was_locked, "row {index} is repeated as if it were new");
+            assert!(message["key"].is_string() || record.was_unknown, "row {index} is repeated without its key");
+            let is_command = record.is_cancel || record.is_recheck;
+            assert!(resent.is_some() || was_locked || is_command, "row {index} is repeated as if it were new");
             return (200, "");
         }
         if resent.is_some_and(|age| age > KEY_MEMORY_MS) {
@@ -152,7 +186,9 @@ impl Channels {
                 return (409, "outcome-unknown");
             }
         }
-        let refusal = match obstacles {
+        // A command needs no room, and a recheck no channel.
+        let is_free = record.is_recheck || record.is_cancel && obstacles.0 != Some(Obstacle::Missing);
+        let refusal = match if is_free { (None, None) } else { obstacles } {
             _ if record.is_bad => return (409, "closed"),
             (Some(Obstacle::Missing), _) => (404, "no-channel"),
             (Some(Obstacle::Full), _) => (503, "queue-full"),
@@ -169,11 +205,20 @@ impl Channels {
 
     fn store(&mut self, index: usize) {
         let record = &self.records[index];
-        for (other, earlier) in
-            self.records[..index].iter().enumerate().filter(|(_, earlier)| !earlier.is_stored && !earlier.is_bad)
-        {
-            let precedes =
-                earlier.transaction == record.transaction || earlier.committed.is_some_and(|time| time < record.began);
+        let is_cancelled = |later: &Record| {
+            later.is_cancel && later.is_stored && later.place == record.place && record.precedes(later)
+        };
+        assert!(record.is_cancel || !self.records[index..].iter().any(is_cancelled), "row {index} follows its cancel");
+        // Permitted by docs/spec/transactions.md#commands: a recheck waits for nothing, and a cancel keeps its place only in its group.
+        let is_ordered = |earlier: &Record| match (record.is_cancel, earlier.is_cancel) {
+            _ if record.is_recheck || earlier.is_recheck => false,
+            (true, true) => false,
+            (true, _) | (_, true) => earlier.place == record.place,
+            (false, false) => true,
+        };
+        for (other, earlier) in self.records[..index].iter().enumerate().filter(|(_, earlier)| earlier.is_open()) {
+            // A row that was in flight when a cancel deleted it only has to arrive before that.
+            let precedes = earlier.precedes(record) && is_ordered(earlier) && !record.is_purged;
             // Permitted by docs/outbox.md#rows-that-stay-in-the-table: a row that waits for its group holds up only that group.
             let is_passed = earlier.place != record.place && self.were_full.contains(&earlier.place);
             assert!(!precedes || earlier.place.0 != record.place.0 || is_passed, "row {index} overtakes row {other}");
@@ -184,11 +229,16 @@ impl Channels {
 
     /// Fails if a row waits although its own channel and group would take it.
     pub(crate) fn check_waits(&self, now: Time, has_too_many_lanes: bool) {
-        for (index, record) in self.records.iter().enumerate().filter(|(_, record)| !record.is_stored && !record.is_bad)
-        {
+        for (index, record) in self.records.iter().enumerate().filter(|(_, record)| record.is_open()) {
             let Some(committed) = record.committed else { continue };
             let places = [record.place.clone(), (record.place.0.clone(), None)];
-            let free = places.iter().filter_map(|place| self.free_since.get(place)).copied();
+            let (until, free) = (&self.commands_free_since, &self.free_since);
+            let free = match (record.is_recheck, record.is_cancel) {
+                (true, _) => Vec::from_iter(self.locked_until.get(&record.place.0)),
+                (_, true) => Vec::from_iter(until.get(&record.place.0)),
+                _ => places.iter().filter_map(|place| free.get(place)).collect(),
+            };
+            let free = free.into_iter().copied();
             let since = free.fold(committed.max(self.excused_until), Time::max);
             // Permitted by docs/spec/transactions.md#waiting-rows: beyond a limit, the lanes take turns.
             let limit = if has_too_many_lanes { 10 * WAIT_MAX } else { WAIT_MAX };

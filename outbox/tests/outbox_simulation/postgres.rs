@@ -63,7 +63,7 @@ impl Postgres {
     }
 
     pub(crate) async fn replay(&self, seed: u64, trace: &[Step]) {
-        let (admin, tables) = (self.connect().await, Tables::parse(&format!("s{seed}.outbox")).unwrap());
+        let (admin, tables) = (self.connect().await, Tables::parse(&format!("s{seed}.outbox"), None).unwrap());
         let table = tables.name().to_owned();
         admin
             .run(&format!(

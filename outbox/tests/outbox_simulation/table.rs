@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use wrs_outbox::{
-    Counts, Failure, Holder, LEASE, Lease, Move, NEW, REFUSED, Reply, Row, Scope, Standing, Statement, Time, WAIT,
+    Cancel, Counts, Failure, Holder, LEASE, Lease, Move, NEW, REFUSED, Reply, Row, Scope, Standing, Statement, Time,
+    WAIT,
 };
 
 /// While the trigger is on, a row with this in its data can be neither deleted nor moved.
@@ -135,7 +136,7 @@ impl Table {
         new.filter(move |stored| stored.row.id >= floor && !scope.skipped.contains(&stored.row.channel))
     }
 
-    fn find(&self, row: &Row) -> Option<&Stored> {
+    pub(crate) fn find(&self, row: &Row) -> Option<&Stored> {
         self.rows.get(&(row.lane.clone(), row.id)).filter(|stored| stored.row.key == row.key)
     }
 
@@ -241,11 +242,31 @@ impl Table {
                 free().for_each(|moved| self.move_row(now, moved));
                 keys(&locked)
             }
+            Statement::Purge(cancels) => {
+                let earlier: Vec<Row> = self.earlier(cancels).cloned().collect();
+                let locked = self.locked(earlier.iter());
+                let free = || earlier.iter().filter(|row| !locked.contains(row));
+                if free().any(|row| self.is_poisoned(row)) {
+                    return Err(Failure::Row(POISON.to_owned()));
+                }
+                let count = free().filter_map(|row| self.remove(row)).count();
+                Reply::Purged(count as u64, locked.iter().map(|row| row.channel.clone()).collect())
+            }
             Statement::Survey { process } => self.survey(process),
             Statement::Acquire { .. } | Statement::Ask { .. } | Statement::Renew { .. } | Statement::Move { .. } => {
                 Reply::Denied
             }
         })
+    }
+
+    /// The waiting messages that precede one of the cancels in its group.
+    fn earlier(&self, cancels: &[Cancel]) -> impl Iterator<Item = &Row> {
+        let precedes = |row: &Row, Cancel { channel, group, id }: &Cancel| {
+            let is_in_group = row.options.as_ref().is_some_and(|options| options.contains(group));
+            let lanes = [format!("{WAIT} {channel}"), format!("{WAIT} {channel} {group}")];
+            lanes.contains(&row.lane) && is_in_group && row.id < *id
+        };
+        self.visible().map(|stored| &stored.row).filter(move |row| cancels.iter().any(|cancel| precedes(row, cancel)))
     }
 
     fn move_row(&mut self, now: Time, Move { row, lane, error, is_uncertain }: &Move) {
@@ -259,8 +280,10 @@ impl Table {
     fn survey(&mut self, process: &str) -> Reply {
         let cleared = self.visible().filter(|stored| stored.is_refused() && !stored.has_error);
         for row in cleared.map(|stored| stored.row.clone()).collect::<Vec<_>>() {
-            let stored = self.remove(&row).unwrap();
-            self.put(stored, NEW);
+            let mut stored = self.remove(&row).unwrap();
+            stored.has_error = row.options.as_ref().is_some_and(|options| options.contains("type"));
+            let lane = if stored.has_error { &row.lane } else { NEW };
+            self.put(stored, lane);
         }
         if self.holder.process() != process {
             return Reply::Denied;

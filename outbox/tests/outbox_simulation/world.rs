@@ -256,21 +256,32 @@ impl World {
                 Some(channel) => (*channel).to_owned(),
                 None => format!("missing{}", self.below(MISSING)),
             };
-            let group = Some(self.below(GROUPS + 1)).filter(|group| channel == "groups" && *group < GROUPS);
+            let has_groups = matches!(channel.as_str(), "groups" | "b" | "c" | "missing0");
+            let group = Some(self.below(GROUPS + 1)).filter(|group| has_groups && *group < GROUPS);
             let kind = match self.below(40) {
                 0 => "invalid",
                 1 => "closed",
                 2..6 if channel == "c" => POISON,
+                6..12 if group.is_some() => "cancel",
+                12 => "recheck",
+                13 if self.below(4) == 0 => "closed recheck",
                 _ => "",
             };
+            let group = group.filter(|_| !kind.contains("recheck"));
             self.insert_row(transaction, (channel, group.map(|group| format!("g{group}"))), kind);
         }
         self.at(self.now + duration, Happening::End(transaction, commits));
     }
 
     fn insert_row(&mut self, transaction: u64, (channel, group): (String, Option<String>), kind: &str) {
-        let (index, options) =
-            (self.channels.records.len(), group.as_ref().map(|group| format!("{{\"group\": \"{group}\"}}")));
+        let options = match (&group, kind) {
+            (Some(group), "cancel") => Some(format!(r#"{{"type": "cancel-group", "group": "{group}"}}"#)),
+            (Some(group), _) => Some(format!(r#"{{"group": "{group}"}}"#)),
+            (None, _) => kind.contains("recheck").then(|| r#"{"type": "recheck"}"#.to_owned()),
+        };
+        let index = self.channels.records.len();
+        // Some libraries encode the options twice.
+        let options = options.map(|text| if index.is_multiple_of(3) { json!(text).to_string() } else { text });
         let (key, data) = (format!("00000000-0000-0000-0000-{index:012}"), Some(format!("{index} {kind}")));
         self.table.change(
             self.now,
@@ -278,7 +289,9 @@ impl World {
         );
         let mut record = Record::default();
         (record.place, record.transaction, record.began) = ((channel, group), transaction, self.now);
-        record.is_bad = matches!(kind, "invalid" | "closed");
+        record.is_bad = matches!(kind, "invalid" | "closed" | "closed recheck");
+        (record.is_cancel, record.is_recheck) = (kind == "cancel", kind.contains("recheck"));
+        self.channels.were_full.extend(record.is_cancel.then(|| record.place.clone()));
         self.channels.records.push(record);
     }
 
@@ -390,7 +403,11 @@ impl World {
         }
         let is_down = self.now < self.outage_until;
         // A statement can take effect although its result is lost.
+        let before =
+            matches!(statement, Statement::Purge(_)).then(|| self.table.visible().map(|stored| stored.row.clone()));
+        let before: Vec<Row> = before.into_iter().flatten().collect();
         let result = (!is_down || self.below(2) == 0).then(|| self.table.execute(self.now, &statement));
+        before.iter().filter(|row| self.table.find(row).is_none()).for_each(|row| self.channels.on_purged(row));
         let result = result.filter(|_| !is_down).unwrap_or(Err(Failure::Outage("down".to_owned())));
         self.at(self.now + LATENCY, Happening::Local(index, process, Local::Input(Input::Executed(result))));
     }
@@ -478,7 +495,12 @@ impl World {
     }
 
     fn check_end(&self) {
-        let bad = self.channels.records.iter().filter(|record| record.is_bad && record.committed.is_some()).count();
+        let bad = self
+            .channels
+            .records
+            .iter()
+            .filter(|record| record.is_bad && !record.is_purged && record.committed.is_some())
+            .count();
         let left: Vec<_> = self.table.visible().collect();
         assert!(
             left.len() == bad && left.iter().all(|stored| stored.has_error),

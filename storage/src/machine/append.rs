@@ -235,15 +235,21 @@ impl Header {
             record.insert(numbered, self.last());
             update.publishers.insert(update.map, update.channel, update.now.time, numbered, record)?;
         }
-        let (last, evicts_receipts) = (self.last(), update.has_format_9 && self.queue_grouping().has_receipts);
+        let last = self.last();
         for (digest, offset) in
             key.map(|digest| (digest, last)).into_iter().chain(keys.iter().copied().zip(first..=last))
         {
-            if evicts_receipts && let Some(evicted) = self.keys.next_evicted(update)? {
-                Queue::remove_receipt(update, evicted)?;
-            }
-            self.keys.insert(update, digest, offset)?;
+            self.insert_key(update, digest, offset)?;
         }
         Ok(Ok(Written::Appended(update.cursor(self.last()))))
+    }
+
+    #[inline]
+    pub(super) fn insert_key(&mut self, update: &mut Update, digest: u128, offset: u64) -> Result<()> {
+        let evicts_receipts = update.has_format_9 && self.queue_grouping().has_receipts;
+        if evicts_receipts && let Some(evicted) = self.keys.next_evicted(update)? {
+            Queue::remove_receipt(update, evicted)?;
+        }
+        self.keys.insert(update, digest, offset)
     }
 }

@@ -14,7 +14,7 @@ use super::spans::Spans;
 use super::update::{Update, effort};
 use super::wall_clock::Due;
 use super::{feeds, offsets};
-use crate::protocol::{Operation, Refusal, Settings, TaskList, Wait, Written};
+use crate::protocol::{CancelKey, Operation, Refusal, Settings, TaskList, Wait, Written};
 
 /// How long writes to a deleted channel are refused. By then, no shard has a pending write to it.
 pub(super) const DELETED_MS: u64 = 3_600_000;
@@ -94,8 +94,13 @@ impl Header {
                 self.pause_group(update, settings, &group, end)
             }
             Operation::ResumeGroup(group) => queue.resume_group(update, GroupId::of(&group)).map(done),
-            Operation::CancelWholeGroup { group, as_of, progress } => {
+            Operation::CancelWholeGroup { group, as_of, progress, key: None } => {
                 queue.cancel_whole_group(update, GroupId::of(&group), as_of, progress)
+            }
+            Operation::CancelWholeGroup { group, as_of, progress, key: Some(key) } => {
+                self.cancel_once(update, *key, |queue, update| {
+                    queue.cancel_whole_group(update, GroupId::of(&group), as_of, progress)
+                })
             }
             Operation::CancelAsOf { list, group, as_of, progress } => {
                 queue.sweep_as_of(update, Selection::new(list, group.as_deref()), Sweep::Discard, as_of, progress)
@@ -128,6 +133,24 @@ impl Header {
                 Ok(Ok(Written::Done))
             }
         }
+    }
+
+    fn cancel_once(
+        &mut self,
+        update: &mut Update,
+        CancelKey { digest, settings }: CancelKey,
+        step: impl FnOnce(&mut Queue, &mut Update) -> Result<Outcome>,
+    ) -> Result<Outcome> {
+        self.content.initialize(settings);
+        let is_known = self.keys.find(update, digest)?.is_some();
+        let outcome = match &mut self.content {
+            Content::Queue(queue) if !is_known => step(queue, update)?,
+            _ => Ok(Written::Done),
+        };
+        if let Ok(Written::Count(_)) = outcome {
+            self.insert_key(update, digest, self.last())?;
+        }
+        Ok(outcome)
     }
 
     fn pause(&mut self, update: &mut Update, settings: Settings, end: Option<Due>) -> Outcome {

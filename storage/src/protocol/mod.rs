@@ -44,7 +44,7 @@ pub use node::{
 };
 pub use offerer::{CLOCK_STEP_MAX_MS, Offerer};
 pub use page_limit::{PAGE_BYTES, PAGE_MESSAGES, PAGE_SCALE_MAX, PageLimit};
-pub use request::{Nack, Operation, Request, Start, Wanted, Write};
+pub use request::{CancelKey, Nack, Operation, Request, Start, Wanted, Write};
 pub use response::{
     ActivityDetails, Batch, DeadLetter, Description, Page, Refusal, Response, Resume, Size, Task, TaskDetails, Waiting,
     Written,

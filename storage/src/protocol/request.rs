@@ -288,6 +288,8 @@ pub enum Operation {
         group: String,
         as_of: Option<AsOf>,
         progress: Option<Cancellation>,
+        /// It needs storage format 9.
+        key: Option<Box<CancelKey>>,
     },
     /// Like `CancelAll` or `CancelGroup`, for the tasks that have been in the list since `as_of`.
     CancelAsOf {
@@ -316,6 +318,14 @@ pub enum Operation {
         wait: Wait,
         time: u64,
     },
+}
+
+/// The idempotency key of a cancellation. Its last step stores the key, and a step that finds it returns `Written::Done`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CancelKey {
+    pub digest: u128,
+    /// A queue that has never had a task is created with them, because it must remember the key.
+    pub settings: Settings,
 }
 
 /// A worker's report of a failed attempt.

@@ -312,7 +312,7 @@ impl Run {
                 let is_doomed = |id: &usize| self.tasks[*id].group == Some(DOOMED);
                 self.cancelling = Some((0..self.tasks.len()).filter(is_doomed).collect());
                 let group = DOOMED.to_owned();
-                self.client.write(QUEUE, Operation::CancelWholeGroup { group, as_of: None, progress: None });
+                self.client.write(QUEUE, Operation::CancelWholeGroup { group, as_of: None, progress: None, key: None });
             }
             (61..63, _) if self.controls_groups => {
                 let (settings, group, duration_ms) = (self.settings(), name.to_owned(), Some(millis / 3));

@@ -212,11 +212,24 @@ pub(crate) struct Judge {
     examined: BTreeSet<Box<str>>,
     warnings: Warnings,
     first_mistake: Option<Problem>,
+    refuses_unknown: bool,
 }
 
 impl Judge {
     pub(crate) fn new(table: &'static Table, parent: &'static str) -> Self {
-        Judge { table, parent, examined: BTreeSet::new(), warnings: Warnings::default(), first_mistake: None }
+        Judge {
+            table,
+            parent,
+            examined: BTreeSet::new(),
+            warnings: Warnings::default(),
+            first_mistake: None,
+            refuses_unknown: false,
+        }
+    }
+
+    /// Makes every unknown field a mistake, for a sender that reads no warnings.
+    pub(crate) fn strict_if(self, refuses_unknown: bool) -> Self {
+        Judge { refuses_unknown, ..self }
     }
 
     pub(crate) fn note(&mut self, name: &str, written: Written) {
@@ -279,6 +292,9 @@ impl Judge {
                 names if names.is_empty() => "This request takes no fields.".to_owned(),
                 names => format!("The known fields are {names}."),
             });
+            if self.refuses_unknown {
+                return Err(mistake(noun, &path(), &advice));
+            }
             self.warnings.push(format!("The {noun} {:?} is unknown and was ignored. {advice}", path()));
         }
         Ok(())

@@ -146,6 +146,7 @@ pub(crate) static TABLE: &[Row] = &[
     row(Delete, "/revocations", Operator, |_| Ok(Route::Revocations(RevocationCall::Lift))).unmetered(),
     row(Post, "/rechecks", Operator, |_| Ok(Route::Recheck)).unmetered(),
     row(Get, "/backup", Operator, |_| Ok(Route::Backup)).unmetered(),
+    row(Get, "/outbox", Operator, |_| Ok(Route::Outbox)).unmetered(),
     row(Get, "/namespaces", Operator, |_| Ok(Route::ListNamespaces)).unmetered(),
     row(Get, "/pusher/apps", Operator, |_| Ok(Route::InspectPusher(PusherInspection::Apps))).unmetered(),
     row(Get, "/pusher/apps/{app}/channels", Operator, |p| {

@@ -8,6 +8,7 @@
 //! groups alternate.
 //!
 //! A *strict* order treats all pairs of a channel like that, and publishes none after any failure. A full group ends only itself.
+//! Cancels at the start of a channel's pairs run together, so that they share a disk sync.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -42,6 +43,8 @@ struct Line {
     /// The store has found room for the waiting pairs before this index, so no later one joins them.
     room_end: usize,
     is_strict: bool,
+    /// Whether all its pairs so far are cancels.
+    has_only_cancels: bool,
     /// Whether a pair of a strict line has failed.
     has_ended: bool,
 }
@@ -89,16 +92,22 @@ impl GroupOrder {
     }
 
     /// Returns whether a pair can start now. Otherwise [`GroupOrder::next_released`] returns it later.
-    pub(super) fn admit(&mut self, pair: usize, channel: ChannelRef, group: Option<&Group>) -> bool {
+    pub(super) fn admit(&mut self, pair: usize, channel: ChannelRef, group: Option<&Group>, is_cancel: bool) -> bool {
         let number = *self.by_channel.entry(channel).or_insert(self.lines.len());
-        self.lines.resize_with(self.by_channel.len(), || Line { is_strict: self.is_strict, ..Line::default() });
+        self.lines.resize_with(self.by_channel.len(), || Line {
+            is_strict: self.is_strict,
+            has_only_cancels: true,
+            ..Line::default()
+        });
         self.by_pair.resize(self.by_pair.len().max(pair + 1), None);
         if let Some(slot) = self.by_pair.get_mut(pair) {
             *slot = Some(number);
         }
-        let Some(line) = self.line(pair).filter(|line| !line.waiting.is_empty() || !line.is_free(group)) else {
+        let Some(line) = self.line(pair) else { return true };
+        line.has_only_cancels &= is_cancel;
+        if line.has_only_cancels || line.waiting.is_empty() && line.is_free(group) {
             return true;
-        };
+        }
         line.waiting.push_back(pair);
         false
     }

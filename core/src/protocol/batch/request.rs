@@ -12,11 +12,12 @@ use ::http::{Method, StatusCode};
 use smallvec::SmallVec;
 use wrs_storage::protocol::Refusal;
 
+use super::command::Running;
 use super::deadline::Deadline;
 use super::gathered::{Gathered, Message};
 use super::order::GroupOrder;
 use super::{BATCH_TIMEOUT, ID, new_tag};
-use crate::api::batch::{BatchEntry, BatchRequest, OWN_CLIENT, Receipt};
+use crate::api::batch::{BatchEntry, BatchRequest, Command, OWN_CLIENT, Receipt};
 use crate::api::problem::Problem;
 use crate::api::reason::Reason;
 use crate::api::{RETRY_AFTER, check_reply, is_guarded};
@@ -51,7 +52,7 @@ enum State {
     Unsent,
     /// The publish waits for its receipt.
     Sent(Publisher),
-    /// It was sent in a multicast, or in one append with an earlier pair.
+    /// It is a command, or was sent in a multicast or in one append with an earlier pair.
     Joined,
     Done(Result<Receipt, Problem>),
 }
@@ -75,6 +76,8 @@ impl Append {
 pub(super) enum Awaited {
     Receipt(Tag, Append),
     Creation(Tag, ChannelName),
+    /// With its pair.
+    Command(Tag, usize, Running),
 }
 
 /// What became of a pair that did not fail.
@@ -82,6 +85,7 @@ enum Started {
     Sent(Publisher, Append),
     /// It is a part of the step's multicast to this channel.
     Gathered(ChannelId),
+    Command((Tag, Running)),
     Done(Receipt),
     /// The pair's channel does not exist yet.
     Absent(ChannelName),
@@ -102,6 +106,9 @@ impl Client {
     }
 
     fn record_refusal(&self, io: &mut Io, channel: &str, problem: &Problem) {
+        if self.is_own() {
+            return;
+        }
         let user = self.principal.identity().map(|identity| identity.user().clone());
         io.services.refusals.set_caller(self.conn, Caller { from: Some(self.from), user, channel: None });
         io.record_refusal(self.conn, Some(channel), problem);
@@ -230,7 +237,8 @@ impl Batch {
         let (target, mut work) = (target(io, channel), entry.message.payload.len() + claims_bytes);
         let mut failure = None;
         if let (Some(order), Ok(target)) = (&mut self.order, &target) {
-            if released.is_none() && !order.admit(index, target.clone(), entry.message.options.group()) {
+            let is_cancel = entry.command == Some(Command::CancelGroup);
+            if released.is_none() && !order.admit(index, target.clone(), entry.message.options.group(), is_cancel) {
                 return Some((0, None));
             }
             failure = order.failure(index, entry.message.options.group());
@@ -258,6 +266,11 @@ impl Batch {
                 }
                 *self.states.get_mut(index)? = State::Joined;
                 return Some((work + delivery_work(io, channel), None));
+            }
+            Ok(Started::Command((tag, command))) => {
+                self.order.iter_mut().for_each(|order| order.on_sent(index, std::iter::empty(), false));
+                *self.states.get_mut(index)? = State::Joined;
+                return Some((work, Some(Awaited::Command(tag, index, command))));
             }
             // The queue was deleted while this pair waited for an earlier one.
             Ok(Started::Absent(_)) if released.is_some() => Err(Problem::no_channel()),
@@ -306,6 +319,9 @@ impl Batch {
         if !io.broker.is_serving(io.cx.now) {
             return Err(not_serving(io.broker));
         }
+        if entry.command == Some(Command::Recheck) {
+            return Running::recheck(io, target, &entry.message).map(Started::Command);
+        }
         let own = entry.token.map(|token| principal.clone().with_channel_token(token));
         let access = io.broker.authorize_as(own.as_ref().unwrap_or(principal), &target, Intent::Publish)?;
         // The channel can appear before its creation is confirmed. Earlier pairs must not be overtaken.
@@ -327,6 +343,9 @@ impl Batch {
             }
             Access::Create(name) => return Ok(Started::Absent(name)),
         };
+        if entry.command.is_some() {
+            return Running::cancel(io, grant.channel(), message).map(Started::Command);
+        }
         if let Some(gathered) = gathered
             && io.broker.accepts_multicast(&mut io.cx, grant.channel())
         {
@@ -389,6 +408,12 @@ impl Batch {
         self.order
             .as_mut()
             .is_some_and(|order| (order.is_strict() || append.has_group) && order.on_result(append.first))
+    }
+
+    /// Handles the result of a command, which has deleted this many tasks.
+    pub(super) fn on_command_result(&mut self, io: &mut Io, pair: usize, result: Result<u64, Problem>) {
+        self.settle(io, pair, result.map(|clients| Receipt { clients, ..NOBODY }));
+        self.order.iter_mut().for_each(|order| _ = order.on_result(pair));
     }
 
     /// Handles the broker's result for a part of a multicast.
@@ -547,6 +572,6 @@ fn fits_append<'m>(
         Joiner::new(&first.message, grant, client.principal.has_api_token(), headroom).filter(|_| may_join);
     move |pair| {
         let Some(((_, next), joiner)) = request.pair(pair).zip(joiner.as_mut()) else { return false };
-        next.token == first.token && joiner.add(io, &next.message)
+        next.token == first.token && next.command.is_none() && joiner.add(io, &next.message)
     }
 }

@@ -271,8 +271,8 @@ events! {
     Warn "outbox-rows-waiting" OutboxRowsWaiting { count: u64, channel: String, reason: String }
     /// Rows are published again although their channel cannot tell whether it has them, so they may be repeated.
     Warn "outbox-outcome-unknown" OutboxOutcomeUnknown { count: u64, channel: String, reason: String }
-    /// Rows had options that mean nothing.
-    Warn "outbox-options-ignored" OutboxOptionsIgnored { reason: String }
+    /// A cancel in the outbox has deleted waiting rows of its group.
+    Info "outbox-rows-cancelled" OutboxRowsCancelled { count: u64, channel: String }
     /// This node, or one of its threads, did not run for `ms` milliseconds.
     Warn "node-stalled" NodeStalled { ms: u64 }
     /// A node has not said whether some channels are in use, so unused channels stay until it does.

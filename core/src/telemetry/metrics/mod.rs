@@ -14,7 +14,7 @@ use std::fmt::{Display, Write};
 use crate::base::boxed_map::BoxedMap;
 use crate::model::pattern::Routing;
 
-pub use outbox::OutboxMetrics;
+pub use outbox::{OutboxMetrics, OutboxRow, OutboxRows};
 pub(crate) use queues::QueueMetrics;
 pub(crate) use table::Limit;
 use table::{COUNTERS, GAUGES, LIMITS, Series};

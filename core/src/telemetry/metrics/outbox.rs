@@ -1,4 +1,4 @@
-//! The metrics of the outbox, which the host forwards.
+//! What the host reports of the outbox, which it forwards.
 
 use std::time::Duration;
 
@@ -25,6 +25,34 @@ pub struct OutboxMetrics {
     pub refused: u64,
     /// The rows that this node has published since its start.
     pub published: u64,
+}
+
+/// The rows that stay in the outbox.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct OutboxRows {
+    /// Whether a row has not been tried yet, or a command waits.
+    pub is_pending: bool,
+    /// See [`OutboxMetrics::is_foreign`].
+    pub is_foreign: bool,
+    /// Some refused rows, and the first waiting row of some channels and groups.
+    pub rows: Vec<OutboxRow>,
+}
+
+/// A row that was refused or waits.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct OutboxRow {
+    /// Its column `id`.
+    pub id: i64,
+    /// Its column `key`.
+    pub key: String,
+    /// Its channel.
+    pub channel: String,
+    /// The group that it waits for.
+    pub group: Option<String>,
+    /// Why it was refused.
+    pub error: Option<String>,
+    /// The time since its insert.
+    pub age: Duration,
 }
 
 /// The name, the type, the help text and the value of a metric.

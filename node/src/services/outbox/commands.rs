@@ -54,7 +54,8 @@ pub(crate) fn check(config: &Config, options: &Options) -> Result<Option<Finding
 
 /// Runs `wrs outbox`, and returns its output. The namespaces must have been loaded for an adoption.
 pub(crate) fn run(command: &OutboxCommand, config: &Config, options: &Options) -> Result<String, String> {
-    let tables = Tables::parse(&command.table)?;
+    let url = options.outbox().and_then(|url| super::url::parse(&String::from_utf8_lossy(url.expose())).ok());
+    let tables = Tables::parse(&command.table, url.and_then(|url| url.schema).as_deref())?;
     if !command.adopts {
         return Ok(tables.schema());
     }

@@ -17,6 +17,11 @@ fn describe(error: &tokio_postgres::Error) -> Failure {
     Failure::Outage(match (error.as_db_error(), error.source()) {
         (Some(error), _) => return sql::failure(error.code().code(), error.message()),
         (None, Some(cause)) => match cause.downcast_ref().and_then(crate::services::tls::describe) {
+            Some(why) if cause.downcast_ref().is_some_and(crate::services::tls::is_wrong_name) => {
+                format!(
+                    "{why}; issue one with that subjectAltName, or list the server's own certificate in sslrootcert"
+                )
+            }
             Some(why) => why.replace("SSL_CERT_FILE", "sslrootcert"),
             None => format!("{error}: {cause}"),
         },

@@ -108,7 +108,10 @@ pub(super) async fn run(
                 }
                 Action::Cancel(stream) => drop(streams.remove(&stream)),
                 Action::Log(event) => node.log.write(logged(event)),
-                Action::Report(metrics) => (node.report)(exported(metrics)),
+                Action::Report(metrics) => {
+                    super::lister::IS_FOREIGN.store(metrics.is_foreign, Ordering::Relaxed);
+                    (node.report)(exported(metrics));
+                }
             }
         }
         HOLDS_LEASE.store(forwarder.has_lease(), Ordering::SeqCst);
@@ -132,7 +135,7 @@ fn logged(event: Event) -> Logged {
         Event::OutcomeUnknown(Note { count, channel, reason }) => {
             Logged::OutboxOutcomeUnknown { count, channel, reason }
         }
-        Event::OptionsIgnored(Note { reason, .. }) => Logged::OutboxOptionsIgnored { reason },
+        Event::Cancelled(Note { count, channel, .. }) => Logged::OutboxRowsCancelled { count, channel },
     }
 }
 

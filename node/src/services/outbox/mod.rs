@@ -5,6 +5,7 @@
 pub(crate) mod commands;
 mod database;
 mod driver;
+mod lister;
 mod publisher;
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,7 @@ use wrs_outbox::sql::Tables;
 use wrs_outbox::{Input, Settings};
 
 use crate::process::log::Log;
+pub(crate) use lister::list;
 use url::Server;
 
 /// The most waiting lanes in memory.
@@ -50,8 +52,10 @@ pub(crate) struct Node {
 
 fn read_settings(options: &Options) -> Result<Option<(Server, Tables)>, String> {
     let Some(url) = options.outbox() else { return Ok(None) };
-    let server = Server::parse(&String::from_utf8_lossy(url.expose())).map_err(|why| format!("WRS_OUTBOX: {why}"))?;
-    Ok(Some((server, Tables::parse(options.outbox_table())?)))
+    let explain = |why| format!("WRS_OUTBOX: {why}");
+    let url = url::parse(&String::from_utf8_lossy(url.expose())).map_err(explain)?;
+    let tables = Tables::parse(options.outbox_table(), url.schema.as_deref())?;
+    Ok(Some((Server::new(url).map_err(explain)?, tables)))
 }
 
 /// Checks the URL and the table's name. An error names its variable, and quotes no part of the URL that may be a password.
@@ -85,7 +89,12 @@ pub(crate) fn start(config: &Config, options: &Options, node: Node) -> io::Resul
     };
     let (runtime, (inputs, queue)) = (runtime()?, unbounded_channel());
     INPUTS.get_or_init(|| inputs.clone());
-    let run = move || LocalSet::new().block_on(&runtime, driver::run(table, settings, (node, token), (inputs, queue)));
+    let lister = lister::run(table.0.clone(), table.1.clone(), lister::open_queue());
+    let run = move || {
+        let tasks = LocalSet::new();
+        tasks.spawn_local(lister);
+        tasks.block_on(&runtime, driver::run(table, settings, (node, token), (inputs, queue)))
+    };
     thread::Builder::new().name("outbox".to_owned()).spawn(run).map(drop)
 }
 

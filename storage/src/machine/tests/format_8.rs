@@ -31,7 +31,7 @@ pub(super) fn pause(group: &str, duration_ms: Option<u64>) -> Operation {
 }
 
 pub(super) fn cancel(group: &str) -> Operation {
-    Operation::CancelWholeGroup { group: group.to_owned(), as_of: None, progress: None }
+    Operation::CancelWholeGroup { group: group.to_owned(), as_of: None, progress: None, key: None }
 }
 
 impl Store {
@@ -343,7 +343,10 @@ fn a_counted_cancellation_of_a_group_spares_dead_letters_that_were_retried_since
         // The retry has reached only some of them, and two of those are leased.
         store.write(Operation::Retry(None)).unwrap();
         let leased = store.lease(3);
-        assert_eq!(store.in_steps(Operation::CancelWholeGroup { group: "a".to_owned(), as_of, progress: None }), 0);
+        assert_eq!(
+            store.in_steps(Operation::CancelWholeGroup { group: "a".to_owned(), as_of, progress: None, key: None }),
+            0
+        );
         for task in leased {
             store.write(nack(task.lease, Some(0), false)).unwrap();
         }
@@ -359,7 +362,7 @@ fn a_moment_of_another_log_is_refused() {
     let as_of = AsOf { end: Cursor { log: end.log + 1, ..end }, sequence };
     for operation in [
         Operation::CancelAsOf { list: TaskList::Ready, group: None, as_of, progress: None },
-        Operation::CancelWholeGroup { group: "a".to_owned(), as_of: Some(as_of), progress: None },
+        Operation::CancelWholeGroup { group: "a".to_owned(), as_of: Some(as_of), progress: None, key: None },
     ] {
         assert_eq!(store.write(operation), Err(Refusal::Foreign));
     }
@@ -407,7 +410,7 @@ fn the_storage_format_is_stable() {
         Operation::PostponeGroup { lease: second.lease, wait: Wait::For(7), time: EPOCH },
         pause("b", None),
         Operation::ResumeGroup("c".to_owned()),
-        Operation::CancelWholeGroup { group: "c".to_owned(), as_of: Some(as_of), progress },
+        Operation::CancelWholeGroup { group: "c".to_owned(), as_of: Some(as_of), progress, key: None },
         Operation::CancelAsOf { list: TaskList::Dead, group: Some("a".to_owned()), as_of, progress: None },
         Operation::RetryAsOf { group: None, as_of, progress: None },
         timer,

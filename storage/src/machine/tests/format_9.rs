@@ -113,3 +113,20 @@ fn each_mutant_of_format_9_fails() {
         assert!(fails_with(mutant, test), "{mutant:?} survives");
     }
 }
+
+#[test]
+fn a_cancel_with_a_key_applies_once_and_only_its_last_step_stores_the_key() {
+    let (mut store, settings) = (Store::in_format_9(), grouped(false, 1, 0));
+    let cancel = |digest| {
+        let key = Some(Box::new(CancelKey { digest, settings }));
+        Operation::CancelWholeGroup { group: "a".to_owned(), as_of: None, progress: None, key }
+    };
+    assert_eq!(store.write(cancel(1)), Ok(Written::Count(0)));
+    store.add_many(settings, Some("a"), MANY);
+    assert_eq!(store.write(cancel(1)), Ok(Written::Done));
+    let Ok(Written::Cancelled(count, _)) = store.write(cancel(2)) else { panic!("one step has cancelled all") };
+    assert_eq!(count + store.in_steps(cancel(2)), MANY as u64);
+    store.add_many(settings, Some("a"), 1);
+    assert_eq!(store.write(cancel(2)), Ok(Written::Done));
+    assert_eq!(store.in_steps(cancel(3)), 1);
+}

@@ -30,7 +30,7 @@ fn random_operation(store: &Store, rng: &mut Rng, settings: Settings, leases: &m
         (None, 6..8) => Operation::RetryGroup(group.to_owned(), None),
         (None, 8) => Operation::PauseFor { settings, duration_ms: rng.below(99), time },
         (None, 9..13) if has_format_8 => {
-            Operation::CancelWholeGroup { group: group.to_owned(), as_of: None, progress: None }
+            Operation::CancelWholeGroup { group: group.to_owned(), as_of: None, progress: None, key: None }
         }
         (None, 13..17) if has_format_8 => {
             Operation::PauseGroup { settings, group: group.to_owned(), duration_ms: Some(rng.below(300)), time }

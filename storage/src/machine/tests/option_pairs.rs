@@ -341,7 +341,7 @@ impl Run {
     }
 
     fn cancel_group(&mut self, group: &'static str, as_of: Option<AsOf>) {
-        let operation = Operation::CancelWholeGroup { group: group.to_owned(), as_of, progress: None };
+        let operation = Operation::CancelWholeGroup { group: group.to_owned(), as_of, progress: None, key: None };
         let before = self.model.tasks.len();
         self.model.tasks.retain(|offset, task| {
             if as_of.is_some_and(|as_of| *offset > as_of.end.offset || self.model.retried.contains(offset)) {

@@ -70,6 +70,7 @@ enum Layout {
     PauseGroup,
     ResumeGroup,
     PostponeGroup,
+    CancelWholeGroupWithKey,
 }
 
 impl Operation {
@@ -95,7 +96,7 @@ impl Operation {
         }
     }
 
-    /// Whether a rule of storage format 9 concerns it. The operation has no layout of that format, so its sender asks for the switch.
+    /// Whether a rule of storage format 9 concerns it. No operation switches to that format, so its sender asks for the switch.
     #[inline]
     pub fn depends_on_format_9(&self) -> bool {
         match self {
@@ -135,7 +136,10 @@ impl Serialize for Operation {
                 (Layout::PauseFor, settings, duration_ms, time).serialize(out)
             }
             Operation::Resume => (Layout::Resume,).serialize(out),
-            Operation::CancelWholeGroup { group, as_of, progress } => {
+            Operation::CancelWholeGroup { group, as_of, progress, key: Some(key) } => {
+                (Layout::CancelWholeGroupWithKey, group, as_of, progress, key).serialize(out)
+            }
+            Operation::CancelWholeGroup { group, as_of, progress, key: None } => {
                 (Layout::CancelWholeGroup, group, as_of, progress).serialize(out)
             }
             Operation::CancelAsOf { list, group, as_of, progress } => {
@@ -221,9 +225,12 @@ impl<'de> Visitor<'de> for OperationVisitor {
                 Operation::PauseFor { settings: next(input)?, duration_ms: next(input)?, time: next(input)? }
             }
             Layout::Resume => Operation::Resume,
-            Layout::CancelWholeGroup => {
-                Operation::CancelWholeGroup { group: next(input)?, as_of: next(input)?, progress: next(input)? }
-            }
+            layout @ (Layout::CancelWholeGroup | Layout::CancelWholeGroupWithKey) => Operation::CancelWholeGroup {
+                group: next(input)?,
+                as_of: next(input)?,
+                progress: next(input)?,
+                key: if layout == Layout::CancelWholeGroup { None } else { Some(next(input)?) },
+            },
             Layout::CancelAsOf => Operation::CancelAsOf {
                 list: next(input)?,
                 group: next(input)?,

@@ -129,6 +129,7 @@ const OTHER_ROUTES: &[&str] = &[
     "/connections/{client}/state",
     "/refusals",
     "/backup",
+    "/outbox",
     "/log-level",
     "/revocations",
     "/rechecks",

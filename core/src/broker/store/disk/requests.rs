@@ -2,8 +2,8 @@
 //! *query* is any other request. Each has a `purpose`, which says what to do with its response.
 
 use wrs_storage::protocol::{
-    APPEND_BYTES_MAX, AppendOptions, ChannelKey, Import, Input, Kind, Nack, Operation, Refusal, Request, TakeDetails,
-    Wait, Written,
+    APPEND_BYTES_MAX, AppendOptions, CancelKey, ChannelKey, Import, Input, Kind, Nack, Operation, Refusal, Request,
+    TakeDetails, Wait, Written,
 };
 
 use super::{CHECK_INTERVAL, Disk, Query, Write, coordinator, key_of, messages, operations, records, task_options};
@@ -169,6 +169,11 @@ impl Disk {
                     self.session.use_format_8(bus);
                 }
                 return self.write(bus, channel, operations::complete(bus, id, operation), Write::Client(tag));
+            }
+            StorageRequest::CancelOnce { group, key, progress } => {
+                let key = Some(Box::new(CancelKey { digest: key, settings }));
+                let operation = Operation::CancelWholeGroup { group, as_of: None, progress, key };
+                return self.write(bus, channel, operation, Write::Client(tag));
             }
             StorageRequest::Pause { group: Some(group), duration_ms } => {
                 let operation = Operation::PauseGroup { settings, group, duration_ms, time: bus.millis() };
