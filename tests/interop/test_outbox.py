@@ -2,17 +2,13 @@
 
 import json
 import pathlib
-import runpy
 import sys
 from contextlib import ExitStack
 
-import pytest
 from outbox_setup import PASSWORD, Database
 from postgres import Postgres, program
 from processes import ROOT
 from reader import Reader
-from test_docs import examples
-from wrs_client.testing import Server
 
 
 def follow_outbox(stack: ExitStack, reader: Reader) -> tuple[Database, str, str]:
@@ -59,25 +55,3 @@ def test_the_samples_publish_with_their_transactions(stack: ExitStack, binary: s
     assert db.query("UPDATE wrs_outbox SET options = '{}'; " + retry) == []
     db.wait_until_empty()
     assert reader.api("GET", "/channels/room:lot-7/messages")[-1]["data"] == "corrected"
-
-
-def test_the_sample_for_tests_forwards_to_a_test_server(stack: ExitStack, binary: str, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    [sample] = examples("testing.md", "python", "Test code that uses the outbox")
-    (file := tmp_path / "sample.py").write_text(sample)
-    forward_outbox = runpy.run_path(str(file))["forward_outbox"]
-    monkeypatch.setenv("WRS_BIN", binary)
-    (config := tmp_path / "wrs.toml").write_text('[namespaces.jobs]\npattern = "work-queue"\n')
-    server = stack.enter_context(Server(config))
-    db = Database(Postgres(stack, tcp=True)).create_tables(binary)
-    connection = stack.enter_context(db.connect())
-
-    db.insert("jobs:close", "first", "second", group="7")
-    forward_outbox(server, connection)
-    assert db.query("SELECT count(*) FROM wrs_outbox") == [0]
-    seen: list[object] = []
-    server.drain("jobs:close", lambda task: seen.append(task.data))
-    assert seen == ["first", "second"]
-
-    db.insert("jobs:close", "refused", name="not a name")
-    with pytest.raises(AssertionError):
-        forward_outbox(server, connection)

@@ -3,7 +3,7 @@ import { segment as escapeId } from '../src/segments.js';
 import { toId } from './values.js';
 
 export { RelayError } from './http.js';
-export { outboxRow } from './outbox-row.js';
+export { outboxCancelGroup, outboxRecheck, outboxRow } from './outbox-row.js';
 export { Relay } from './relay.js';
 export { SignatureError, signToken, verifyAuthorize, verifySignature, verifyTask, verifyWebhook } from './signing.js';
 export { StreamClosed } from './stream-channel.js';

@@ -54,6 +54,7 @@ const OPTIONS = {
   createFeed: { events: toList },
   followFeed: { since: toId, stop: signal },
   recheck: { user: id, channel: text },
+  outboxRecheck: { user: id },
   work: {
     concurrency: toCount,
     lease: finiteSeconds,

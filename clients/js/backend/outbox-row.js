@@ -1,24 +1,45 @@
-// Turns the arguments of `publish` into a row of the outbox table, which the server reads.
-import { checkName } from './http.js';
+// Makes the rows of the outbox table, which the server reads. types.d.ts documents them.
 import { messageFields } from './messages.js';
 import { readOptions } from './options.js';
+import { checkChannel, checkOptions, checkStorable } from './outbox-checks.js';
 import { isBlob, payload } from './payload.js';
 import { tracer } from './tracing.js';
+import { toId } from './values.js';
 
-/** @import { PublishOptions } from './types.js' */
+/** @import { OutboxRow, PublishOptions } from './types.js' */
 
-/** @param {string} channel @param {unknown} data @param {PublishOptions} options @returns {[string, string, string]} */
+/** The server takes such a text for bytes that were passed by mistake, unless the row has a type. @param {string} text */
+const isHex = (text) => text.length % 2 === 0 && /^\\x[0-9a-f]*$/.test(text);
+
+/** @param {string} channel @param {unknown} data @param {PublishOptions} options @returns {OutboxRow} */
 export function outboxRow(channel, data, options = {}) {
   const read = readOptions('publish', options);
-  checkName(channel);
+  checkChannel(channel);
   if (isBlob(data)) throw new TypeError('outboxRow cannot wait for a Blob. Pass await blob.bytes() as data.');
-  const content = /** @type {{ type?: string, data: string }} */ (payload(data));
-  // Some drivers would cut or replace these without an error.
-  if (content.data.includes('\0') || !content.data.isWellFormed()) {
-    throw new TypeError('data has a NUL or half of a surrogate pair, which PostgreSQL cannot store. Pass it as bytes.');
-  }
+  const { data: text, ...fields } = messageFields(/** @type {{ data: string }} */ (payload(data)), read);
+  checkStorable('data', text, ' Pass it as bytes.');
+  if (isHex(text)) fields.type = 'text';
+  // As in `publish`, an empty key is none.
+  fields.key ||= undefined;
+  checkOptions(fields);
   const span = tracer()?.startSend(channel, read.name);
-  const { data: text, ...fields } = messageFields(content, read, span);
+  const trace = read.traceparent ? undefined : span?.traceContext();
   span?.end();
-  return [channel, text, JSON.stringify(fields)];
+  return [channel, text, JSON.stringify({ ...fields, ...trace })];
+}
+
+/** @param {string} channel @param {Record<string, string | undefined>} options @returns {OutboxRow} */
+function commandRow(channel, options) {
+  checkOptions(options);
+  return [channel, '', JSON.stringify(options)];
+}
+
+/** @param {string} queue @param {unknown} group */
+export const outboxCancelGroup = (queue, group) =>
+  commandRow(checkChannel(queue), { type: 'cancel-group', group: toId('group', group) });
+
+/** @param {string} channel @param {unknown} options */
+export function outboxRecheck(channel, options = {}) {
+  const { user } = readOptions('outboxRecheck', options);
+  return commandRow(checkChannel(channel, { mayBeId: false }), { type: 'recheck', user });
 }

@@ -431,11 +431,17 @@ export type SignedRequest = [secret: string, headers: Headers | Record<string, s
 
 /** Returns an id as one segment of a channel name, or as a group: `org:user` becomes `org!3Auser`. Throws if that is empty or too long. */
 export function segment(id: Id): string;
+/** The columns of a row of the outbox, the last as JSON text. Insert them in your transaction. */
+export type OutboxRow = [channel: string, data: string, options: string];
 /**
- * Returns the columns `channel`, `data` and `options` of an outbox row, the last as JSON text. Insert them in your transaction.
+ * Returns a row that publishes a message, or throws if every server refuses it.
  * The arguments are those of `publish`, for one channel and without a `Blob`. A `delay` counts from the insert.
  */
-export function outboxRow(channel: string, data: {} | null, options?: PublishOptions): [channel: string, data: string, options: string];
+export function outboxRow(channel: string, data: {} | null, options?: PublishOptions): OutboxRow;
+/** Returns a row that cancels the tasks of a group, including those of earlier rows. */
+export function outboxCancelGroup(queue: string, group: Id): OutboxRow;
+/** Returns a row that rechecks the rights on a named channel, for one user or for all. */
+export function outboxRecheck(channel: string, options?: { user?: Id | null }): OutboxRow;
 /** Returns a JWT with HS256. */
 export function signToken(secret: string, user: Id, options?: TokenOptions): string;
 /** Throws `SignatureError` unless the request is signed with `secret`. */

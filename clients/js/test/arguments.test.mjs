@@ -7,7 +7,17 @@ import { readFileSync } from 'node:fs';
 import { after, before, describe, mock, test } from 'node:test';
 import { format, inspect } from 'node:util';
 import { runInNewContext } from 'node:vm';
-import { Nack, Relay, Release, outboxRow, segment, signToken, verifyAuthorize } from '../backend/index.js';
+import {
+  Nack,
+  Relay,
+  Release,
+  outboxCancelGroup,
+  outboxRecheck,
+  outboxRow,
+  segment,
+  signToken,
+  verifyAuthorize,
+} from '../backend/index.js';
 import { startServer } from '../testing/index.js';
 import { PATIENCE_MS, unique } from './helpers.mjs';
 
@@ -78,7 +88,17 @@ const CALLS = Object.entries(table.calls).map(([name, kinds]) => ({
 
 test('the table has every call, and every argument of the types', () => {
   const methods = Object.getOwnPropertyNames(Relay.prototype).filter((name) => name !== 'constructor');
-  const others = ['Relay', 'Nack', 'Release', 'signToken', 'grant', 'segment', 'outboxRow'];
+  const others = [
+    'Relay',
+    'Nack',
+    'Release',
+    'signToken',
+    'grant',
+    'segment',
+    'outboxRow',
+    'outboxCancelGroup',
+    'outboxRecheck',
+  ];
   assert.deepEqual(CALLS.map(({ call }) => call).sort(), [...methods, ...others].sort());
   for (const { call, positional, options = [], kinds } of CALLS) {
     assert.deepEqual(kinds.map(([name]) => name).sort(), [...positional, ...options].sort(), call);
@@ -117,6 +137,7 @@ const REQUIRED = {
 const BESIDE = {
   'publish.tracestate': { traceparent: 'parent' },
   'outboxRow.tracestate': { traceparent: 'parent' },
+  'outboxRow.replace': { group: 'a' },
   'Release.pause': { delay: 60 },
 };
 
@@ -174,6 +195,8 @@ async function effectOf(call, parameters) {
     grant: (...given) => authorizeRequest().grant(...given),
     segment: (id) => decodeURIComponent(segment(id).replaceAll('!', '%')),
     outboxRow,
+    outboxCancelGroup,
+    outboxRecheck,
     follow: (...given) => relay.follow(...given).open(),
     followFeed: (...given) => relay.followFeed(...given).open(),
   };
@@ -206,6 +229,7 @@ for (const { call, positional, options, kinds } of CALLS) {
         if (only !== 'node' || !limit.includes(kind)) continue;
         const value = make ? MADE[make] : written;
         assert.notEqual(value, undefined, make);
+        if (typeof value === 'string' && table.checked.map(camel).includes(label)) continue;
         if (value === null && takesNull) {
           assert.equal(await effect(null), plain);
         } else if (typeof value === 'string' && table.textual.includes(kind)) {
@@ -242,7 +266,10 @@ test('an outbox row has the message that publish sends', async () => {
   const ofRequests = ([[, , , body]]) => JSON.parse(body.replace(/,(?=[,}])/g, '')).messages[0];
   for (const name of Object.keys(table.calls.outbox_row).filter((each) => each !== 'channel')) {
     for (const { value, make } of table.values.filter(({ only = 'node' }) => only === 'node')) {
-      const { data, ...options } = { data: 'text', ...BESIDE[`publish.${name}`], [name]: make ? MADE[make] : value };
+      // Only the server refuses these in a publish.
+      if (typeof value === 'string' && table.checked.includes(`outbox_row.${name}`)) continue;
+      if (name === 'delay' && (value === -2 || make === 'unsafe integer')) continue;
+      const { data, ...options } = { data: 'text', ...BESIDE[`outboxRow.${name}`], [name]: make ? MADE[make] : value };
       const effect = (call) => effectOf(call, ['a:a', data, options]).then(JSON.parse);
       const [row, sent] = [effect('outboxRow').then(ofRow, failure), effect('publish').then(ofRequests, failure)];
       assert.deepEqual(await row, await sent, `${name}: ${inspect(make ?? value)}`);

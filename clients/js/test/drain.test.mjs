@@ -61,7 +61,7 @@ describe('drain', { timeout: 2 * PATIENCE_MS }, () => {
     const [{ relay }, queue, room] = [server, unique('jobs'), unique('room')];
     await relay.publish([queue, room], 'data');
     await assert.rejects(
-      drain(relay, queue, () => Promise.reject(new Release()), {}, 3),
+      drain(relay, queue, () => Promise.reject(new Release()), {}, { attemptsMax: 3 }),
       /always add another/,
     );
     await assert.rejects(

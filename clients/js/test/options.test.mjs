@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Nack, Relay, Release, outboxRow, signToken } from '../backend/index.js';
+import { Nack, Relay, Release, outboxRecheck, outboxRow, signToken } from '../backend/index.js';
 import { drain } from '../testing/drain.js';
 
 const URL_OF_MOCK = 'http://wrs.invalid';
@@ -20,6 +20,7 @@ test('every call refuses an unknown option, and sends nothing', async (t) => {
     (options) => new Release(30, options),
     (options) => signToken('secret', 'ada', options),
     (options) => outboxRow('a', '', options),
+    (options) => outboxRecheck('a:a', options),
     (options) => drain(relay, 'a', () => {}, options),
     (options) => relay.publish('a', '', options),
     (options) => relay.publish(['a', 'b'], '', options),

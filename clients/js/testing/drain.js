@@ -6,6 +6,7 @@ import { readOptions } from '../backend/options.js';
 import { Nack, checkHandler, isNack, isRelease } from '../backend/worker.js';
 
 /** @import { Relay, Task } from '../backend/types.js' */
+/** @import { OutboxWatch } from './outbox-watch.js' */
 
 // A task that always adds another must not hang the test.
 const ATTEMPTS_MAX = 1000;
@@ -16,12 +17,13 @@ const WAIT_SECONDS = 10;
 // It replaces the backoff, so that the speed of a test does not decide whether a retry runs.
 const RETRY_DELAY = '1d';
 
-/** @param {Relay} relay @param {string} queue @param {(task: Task) => unknown} handler @param {unknown} options */
-export async function drain(relay, queue, handler, options = {}, attemptsMax = ATTEMPTS_MAX) {
+/** @param {Relay} relay @param {string} queue @param {(task: Task) => unknown} handler @param {unknown} options @param {{ outbox?: OutboxWatch, attemptsMax?: number }} context */
+export async function drain(relay, queue, handler, options = {}, { outbox, attemptsMax = ATTEMPTS_MAX } = {}) {
   checkHandler(handler);
   const { delayed = false } = readOptions('drain', options);
+  const find = (/** @type {boolean} */ mayBeDelayed) => findReady(relay, queue, mayBeDelayed);
   for (let count = 0; ; count += 1) {
-    const settings = await findReady(relay, queue, delayed);
+    const settings = await (outbox ? outbox.waitForTask(queue, find, delayed) : find(delayed));
     if (!settings) return count;
     if (count === attemptsMax) {
       throw new Error(`${queue} still has tasks after ${attemptsMax} have run. Does one always add another?`);

@@ -7,15 +7,17 @@ import { createInterface } from 'node:readline';
 import { fileURLToPath } from 'node:url';
 import { startTimer } from '../backend/clock.js';
 import { Relay, signToken } from '../backend/index.js';
-import { isPlainObject, optional, toText } from '../backend/values.js';
+import { isPlainObject, optional, toText, toUrl } from '../backend/values.js';
 import { kindOf } from '../src/json.js';
 import { drain } from './drain.js';
+import { OutboxWatch } from './outbox-watch.js';
 
 /** @import { Server, ServerOptions } from './types.js' */
 /** @typedef {{ url: string, apiToken: string, jwtSecret: string, authorizeSecret: string, dir: string }} Announcement */
 
 // Longer than the server's own limit, whose error is more precise.
 const START_TIMEOUT_MS = 90000;
+const STOP_SECONDS = 3;
 const LOG_CHARS_MAX = 64 * 1024;
 const PACKAGE = `wrs-server-${process.platform}-${process.arch}`;
 const COMMAND = process.platform === 'win32' ? 'wrs.exe' : 'wrs';
@@ -47,10 +49,11 @@ class ServerProcess {
   /** Resolves with the reason once the process has ended. @type {Promise<Error>} */
   #ended;
 
-  /** @param {string} binary @param {string[]} flags */
-  constructor(binary, flags) {
+  /** @param {string} binary @param {string[]} flags @param {string} outboxUrl */
+  constructor(binary, flags, outboxUrl) {
+    const env = { ...process.env, WRS_TEST_OUTBOX: outboxUrl };
     // In its own process group, it survives Ctrl-C for long enough to delete its directory.
-    this.#child = spawn(binary, ['test-server', ...flags], { detached: process.platform !== 'win32' });
+    this.#child = spawn(binary, ['test-server', ...flags], { env, detached: process.platform !== 'win32' });
     this.#child.stderr.setEncoding('utf8').on('data', (text) => {
       this.#log = (this.#log + text).slice(-LOG_CHARS_MAX);
     });
@@ -87,6 +90,12 @@ class ServerProcess {
     }
   }
 
+  /** Asks the server to exit, and kills it after a few seconds. */
+  async shutDown() {
+    this.#child.stdin.destroy();
+    await this.#ended.finally(startTimer(STOP_SECONDS, () => this.kill()));
+  }
+
   /** Ends the server at once. Its directory remains. */
   async kill() {
     this.#child.kill('SIGKILL');
@@ -96,17 +105,23 @@ class ServerProcess {
 
 /** @param {ServerOptions} options @returns {Promise<Server>} */
 export async function startServer(options = {}) {
-  if (!isPlainObject(options) || Object.keys(options).some((name) => name !== 'config')) {
-    throw new TypeError('Expected startServer() or startServer({ config }).');
+  if (!isPlainObject(options) || Object.keys(options).some((name) => name !== 'config' && name !== 'outbox')) {
+    throw new TypeError('Expected startServer() or startServer({ config, outbox }).');
   }
+  if (options.outbox === '') throw new TypeError('outbox must not be empty.');
   const binary = findBinary();
   const config =
     kindOf(options.config) === 'URL'
       ? fileURLToPath(String(options.config))
       : optional(toText)('config', options.config);
-  let server = new ServerProcess(binary, ['--port-api', '0', ...(config === undefined ? [] : ['--config', config])]);
+  const outboxUrl = optional(toUrl)('outbox', options.outbox) ?? '';
+  const flags = ['--port-api', '0', ...(config === undefined ? [] : ['--config', config])];
+  let server = new ServerProcess(binary, flags, outboxUrl);
   const { url, apiToken, jwtSecret, authorizeSecret, dir } = await server.ready();
   const relay = new Relay(url, apiToken);
+  // An unusable database must fail a test quickly.
+  const outbox = outboxUrl ? new OutboxWatch(new Relay(url, apiToken, { retryFor: 2 })) : undefined;
+  const deleteChannels = () => relay.request('DELETE', '/reset');
   return {
     url,
     apiToken,
@@ -117,17 +132,22 @@ export async function startServer(options = {}) {
       return server.log;
     },
     token: (user, tokenOptions) => signToken(jwtSecret, user, tokenOptions),
-    drain: (queue, handler, drainOptions) => drain(relay, queue, handler, drainOptions),
+    drain: (queue, handler, drainOptions) => drain(relay, queue, handler, drainOptions, { outbox }),
+    forwardOutbox: async () => {
+      if (!outbox) throw new Error('This needs a server with an outbox, as in startServer({ outbox: URL }).');
+      await outbox.forward();
+    },
     reset: async () => {
-      await relay.request('DELETE', '/reset');
+      await (outbox ? outbox.reset(deleteChannels) : deleteChannels());
     },
     restart: async () => {
       await server.kill();
-      server = new ServerProcess(binary, ['--dir', dir]);
+      server = new ServerProcess(binary, ['--dir', dir], outboxUrl);
       await server.ready();
     },
     stop: async () => {
-      await server.kill();
+      // A killed server would keep the lease of its outbox from the next one.
+      await (outbox ? server.shutDown() : server.kill());
       await rm(dir, { recursive: true, force: true, maxRetries: 3 });
     },
   };

@@ -16,10 +16,12 @@ export interface Server {
   /**
    * Runs the ready tasks and those that they add, one at a time, and resolves to the number of attempts. If the handler throws, its attempt
    * fails as in a worker, and this rejects with the same error. With `delayed`, the tasks that wait for a time or a retry run too, in the
-   * order of their times.
+   * order of their times. With an outbox, it waits for the committed rows before each task, and rejects like `forwardOutbox`.
    */
   drain(queue: string, handler: (task: Task) => unknown, options?: { delayed?: boolean }): Promise<number>;
-  /** Deletes all channels, lifts all revocations, and forgets cached rights. */
+  /** Waits until the committed rows of the outbox are forwarded. Rejects once for a row that is refused or has no channel. */
+  forwardOutbox(): Promise<void>;
+  /** Deletes all channels, lifts all revocations, and forgets cached rights. It first waits for the rows of an outbox. */
   reset(): Promise<void>;
   /** Kills the server as a crash would, and starts it again with the same address and data. */
   restart(): Promise<void>;
@@ -30,6 +32,8 @@ export interface Server {
 export interface ServerOptions {
   /** A `wrs.toml`, of which only the namespaces are used. The default is the file that `wrs init` writes. */
   config?: string | URL;
+  /** The URL of a PostgreSQL database, whose outbox the server forwards. */
+  outbox?: string | URL;
 }
 
 /** Starts a server on free loopback ports, with a temporary data directory and new secrets. Rejects with its log if it does not become ready. */

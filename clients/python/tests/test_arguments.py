@@ -20,7 +20,19 @@ import jwt
 import pytest
 from mock_network import mock_network
 from support import PACKAGE, PATIENCE, both_clients, unique, work
-from wrs_client import AsyncRelay, AuthorizeRequest, Nack, Relay, RelayError, Release, outbox_row, segment, sign_token
+from wrs_client import (
+    AsyncRelay,
+    AuthorizeRequest,
+    Nack,
+    Relay,
+    RelayError,
+    Release,
+    outbox_cancel_group,
+    outbox_recheck,
+    outbox_row,
+    segment,
+    sign_token,
+)
 from wrs_client._cancellation import Cancellation
 from wrs_client._events import parse_task
 from wrs_client._work.threads import call_handler
@@ -38,6 +50,8 @@ OTHERS = {
     "grant": AuthorizeRequest("ada", {}, ["room:a", "room:b"]).grant,
     "segment": segment,
     "outbox_row": outbox_row,
+    "outbox_cancel_group": outbox_cancel_group,
+    "outbox_recheck": outbox_recheck,
 }
 TIME = datetime(2020, 1, 1, microsecond=123_000, tzinfo=UTC)
 
@@ -84,6 +98,7 @@ REQUIRED = dict.fromkeys(["channel", "name", "queue", "feed", "cursor", "group",
 BESIDE = {
     "publish.tracestate": {"traceparent": "parent"},
     "outbox_row.tracestate": {"traceparent": "parent"},
+    "outbox_row.replace": {"group": "a"},
     "Release.pause": {"delay": 60},
     "work.max_tasks_per_process": {"processes": 1},
 }
@@ -162,7 +177,7 @@ def effect_of(caplog, monkeypatch):
             return claims.pop("exp") - claims.pop("iat"), claims | {"sub": str(claims["sub"])}
         if call == "segment":
             return unquote(segment(**arguments).replace("!", "%"))
-        if call in ("grant", "outbox_row"):
+        if call == "grant" or call.startswith("outbox_"):
             return OTHERS[call](**arguments)
         if call == "Relay":
             result = kind(**arguments).resume("a:a")
@@ -220,6 +235,8 @@ def test_an_argument_understands_or_refuses_each_value(effect_of, client, call, 
         if case.get("only") == "node" or kind not in case.get("for", [kind]):
             continue
         value = MADE[case["make"]] if "make" in case else case["value"]
+        if type(value) is str and label in TABLE["checked"]:
+            continue
         if value is None and declared.endswith("?"):
             assert effect(None) == plain
         elif type(value) is str and kind in TABLE["textual"]:
@@ -265,7 +282,12 @@ def test_an_outbox_row_has_the_message_that_publish_sends(effect_of, name):
     for case in TABLE["values"]:
         if case.get("only") != "node":
             value = MADE[case["make"]] if "make" in case else case["value"]
-            arguments = BESIDE.get(f"publish.{name}", {}) | {name: value}
+            # Only the server refuses these in a publish.
+            if isinstance(value, str) and f"outbox_row.{name}" in TABLE["checked"]:
+                continue
+            if (name, value) == ("delay", -2) or (name in ("delay", "priority") and value is MADE["large integer"]):
+                continue
+            arguments = BESIDE.get(f"outbox_row.{name}", {}) | {name: value}
             assert message_of("outbox_row", arguments) == message_of("publish", arguments), value
 
 

@@ -5,7 +5,7 @@ from ._blocking import Feed, Relay, Stream, Subscription
 from ._errors import Nack, NoResult, RelayError, Release, StreamClosed
 from ._events import Event, History, Occupancy, Source, Task, TaskInfo
 from ._groups import GroupInfo, Groups
-from ._outbox import outbox_row
+from ._outbox import outbox_cancel_group, outbox_recheck, outbox_row
 from ._relay import AsyncFeed, AsyncRelay, AsyncSubscription
 from ._segments import segment
 from ._signing import (
@@ -44,6 +44,8 @@ __all__ = [
     "Subscription",
     "Task",
     "TaskInfo",
+    "outbox_cancel_group",
+    "outbox_recheck",
     "outbox_row",
     "segment",
     "sign_token",

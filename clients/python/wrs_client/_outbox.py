@@ -1,16 +1,16 @@
-"""Turns the arguments of `publish` into a row of the outbox table, which the server reads."""
+"""Makes the rows of the outbox table, which the server reads."""
 
 import re
 from typing import Any
 
-from ._http import to_json
+from ._http import present, to_json
+from ._outbox_checks import check_channel, check_options, check_storable
 from ._publish import encode
-from ._segments import check_segment
 from ._tracing import tracer
-from ._values import Duration, Id, Time, to_text
+from ._values import Duration, Id, Time, optional, to_id, to_text
 
-# PostgreSQL's `text` cannot hold these, and some drivers would cut or replace them without an error.
-UNSTORABLE = re.compile(r"[\x00\ud800-\udfff]")
+# The server takes such a text for bytes that were passed by mistake, unless the row has a type.
+HEX = re.compile(r"\\x(?:[0-9a-f]{2})*+")
 
 
 def outbox_row(
@@ -30,11 +30,30 @@ def outbox_row(
 ) -> tuple[str, str, str]:
     """Returns the columns `channel`, `data` and `options` of an outbox row, the last as JSON text. Insert them in your transaction.
 
-    The arguments are those of `publish`, for one channel. A `delay` counts from the insert.
+    The arguments are those of `publish`, for one channel. A `delay` counts from the insert. Raises `ValueError` for a row that
+    every server refuses.
     """
     options = encode(data, name, user, key, delay, at, group, replace, priority, traceparent, tracestate)
-    channel, text = to_text("channel", check_segment(channel)), to_text("data", options.pop("data"))
-    if UNSTORABLE.search(text):
-        raise ValueError("data has a NUL or half of a surrogate pair, which PostgreSQL cannot store. Pass it as bytes.")
+    channel, text = check_channel(channel), to_text("data", options.pop("data"))
+    check_storable("data", text, " Pass it as bytes.")
+    if HEX.fullmatch(text):
+        options["type"] = "text"
+    check_options(options)
     with tracer().send(channel, name) as span:
         return channel, text, to_json(options if "traceparent" in options else options | span.trace_context())
+
+
+def outbox_cancel_group(queue: str, group: Id) -> tuple[str, str, str]:
+    """Returns the columns of a row that cancels the tasks of a group, including those of earlier rows."""
+    return _command_row(check_channel(queue), {"type": "cancel-group", "group": to_id("group", group)})
+
+
+def outbox_recheck(channel: str, *, user: Id | None = None) -> tuple[str, str, str]:
+    """Returns the columns of a row that rechecks the rights on a named channel, for one user or for all."""
+    options = present({"type": "recheck", "user": optional(to_id, "user", user)})
+    return _command_row(check_channel(channel, may_be_id=False), options)
+
+
+def _command_row(channel: str, options: dict[str, str]) -> tuple[str, str, str]:
+    check_options(options)
+    return channel, "", to_json(options)

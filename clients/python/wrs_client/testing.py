@@ -14,13 +14,14 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from typing import IO, Any, Self, cast
 
 from ._blocking import Relay
 from ._events import Task
+from ._outbox_watch import OutboxWatch
 from ._signing import sign_token
-from ._values import Duration, Id, refusal, to_finite_seconds, to_flag
+from ._values import Duration, Id, optional, refusal, to_finite_seconds, to_flag, to_text
 from ._work.drain import drain
 from ._work.options import check_handler
 
@@ -28,6 +29,7 @@ __all__ = ["Server", "ServerError"]
 
 # Longer than the server's own limit, whose error is more precise.
 START_SECONDS = 90
+STOP_SECONDS = 3
 
 
 class ServerError(RuntimeError):
@@ -38,20 +40,25 @@ class Server:
     """Runs wrs inside a `with` block, on free loopback ports and with new secrets and a temporary data directory.
 
     It has the namespaces of the file `config` and none of its other settings. The default is the file of `wrs init`.
+    With `outbox`, it forwards the outbox of the PostgreSQL database at that URL.
     """
 
     url: str
     relay: Relay
     """A client with the API token."""
 
-    def __init__(self, config: str | os.PathLike[str] | None = None) -> None:
+    def __init__(self, config: str | os.PathLike[str] | None = None, *, outbox: str | None = None) -> None:
         if not isinstance(config, str | os.PathLike | None):
             raise refusal("config", "a path", config)
+        if outbox == "":
+            raise ValueError("outbox must not be empty.")
         # The secrets are made here rather than by the server, because callers may use them before `start`.
         self.api_token = secrets.token_hex(32)
         self.jwt_secret = secrets.token_hex(32)
         self.authorize_secret = f"whsec_{base64.b64encode(secrets.token_bytes(32)).decode()}"
         self._config = config
+        self._outbox_url = optional(to_text, "outbox", outbox)
+        self._outbox: OutboxWatch | None = None
         self._cleanup = ExitStack()
         self._process: _Process | None = None
         self._owner_pid: int | None = None
@@ -74,6 +81,9 @@ class Server:
         self._directory = announcement["dir"]
         self._cleanup.callback(shutil.rmtree, self._directory, ignore_errors=True)
         self.relay = self._cleanup.enter_context(Relay(self.url, self.api_token))
+        if self._outbox_url:
+            # An unusable database must fail a test quickly.
+            self._outbox = OutboxWatch(self._cleanup.enter_context(Relay(self.url, self.api_token, retry_for=2)))
         return self
 
     def stop(self) -> None:
@@ -81,6 +91,9 @@ class Server:
         # A forked child may leave its parent's `with` block.
         if self._process and self._owner_pid == os.getpid():
             self._owner_pid = None
+            # A killed server would keep the lease of its outbox from the next one.
+            if self._outbox:
+                self._process.shut_down()
             self._process.kill()
             self._cleanup.close()
 
@@ -93,14 +106,24 @@ class Server:
         self._launch(["--dir", self._directory])
 
     def reset(self) -> None:
-        """Deletes all channels, lifts all revocations, and forgets cached rights."""
-        self.relay.request("DELETE", "/reset")
+        """Deletes all channels, lifts all revocations, and forgets cached rights. It first waits for the rows of an outbox."""
+        if self._outbox:
+            self._outbox.reset(lambda: self.relay.request("DELETE", "/reset"))
+        else:
+            self.relay.request("DELETE", "/reset")
+
+    def forward_outbox(self) -> None:
+        """Waits until the committed rows of the outbox are forwarded. Raises once for a row that is refused or has no channel."""
+        if not self._outbox:
+            raise RuntimeError("This needs a running server with an outbox, as in Server(outbox=URL).")
+        self._outbox.forward()
 
     def drain(self, queue: str, handler: Callable[[Task], object], *, delayed: bool = False) -> int:
         """Runs the ready tasks and those that they add, one at a time in this thread, and returns the number of attempts.
 
         If the handler raises, its attempt fails as in a worker, and this raises the same exception. With `delayed`, the tasks that wait
         for a time or a retry run too, in the order of their times. An async handler gets an event loop of its own.
+        With an outbox, it waits for the committed rows before each task, and raises like `forward_outbox`.
         """
         check_handler(handler)
         with closing(asyncio.Runner(loop_factory=asyncio.new_event_loop)) as loop:
@@ -109,7 +132,7 @@ class Server:
                 result = handler(task)
                 return loop.run(result, context=contextvars.copy_context()) if inspect.iscoroutine(result) else result
 
-            return drain(self.relay, queue, handle, delayed=to_flag("delayed", delayed))
+            return drain(self.relay, queue, handle, delayed=to_flag("delayed", delayed), outbox=self._outbox)
 
     def token(
         self,
@@ -135,6 +158,7 @@ class Server:
             "WRS_TEST_API_TOKEN": self.api_token,
             "WRS_TEST_JWT_SECRET": self.jwt_secret,
             "WRS_TEST_AUTHORIZE_SECRET": self.authorize_secret,
+            "WRS_TEST_OUTBOX": self._outbox_url or "",
         }
         self._process = _Process(self._binary, flags, variables)
         return self._process.wait_until_ready()
@@ -195,6 +219,12 @@ class _Process:
             else f"has exited with code {code}"
         )
         raise ServerError(f"wrs {cause}:\n{self.log}")
+
+    def shut_down(self) -> None:
+        """Asks the server to exit, and waits for a few seconds at most."""
+        self._input.close()
+        with suppress(subprocess.TimeoutExpired):
+            self._child.wait(STOP_SECONDS)
 
     def kill(self) -> None:
         """Ends the server at once. Its directory remains."""

@@ -3,6 +3,7 @@
 import contextvars
 import time
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 from urllib.parse import urlencode
 
@@ -11,6 +12,7 @@ from .._cancellation import Cancellation
 from .._errors import RelayError
 from .._events import Task, parse_task
 from .._http import channel_path, duration
+from .._outbox_watch import OutboxWatch
 from .._retry_delay import is_release
 from .options import Handler
 from .outcome import RELEASE, HandlerNotRun
@@ -27,9 +29,9 @@ WAIT = "10s"
 RETRY_DELAY = duration(86400)
 
 
-def drain(relay: Relay, queue: str, handler: Handler, *, delayed: bool) -> int:
-    count = 0
-    while _has_next(relay, queue, delayed):
+def drain(relay: Relay, queue: str, handler: Handler, *, delayed: bool, outbox: OutboxWatch | None) -> int:
+    count, has_next = 0, partial(_has_next, relay, queue)
+    while outbox.wait_for_task(queue, has_next, delayed) if outbox else has_next(delayed):
         if count == ATTEMPTS_MAX:
             raise RuntimeError(f"{queue} still has tasks after {ATTEMPTS_MAX} have run. Does one always add another?")
         run_next(relay, queue, handler, "drain", keeps_time=True)
