@@ -25,11 +25,12 @@ def pytest_runtest_makereport(item):
 
 
 def pytest_collection_modifyitems(config, items):
-    """Deselects the nightly tests unless WRS_TEST_NIGHTLY is set."""
-    if not os.environ.get("WRS_TEST_NIGHTLY"):
-        nightly = [item for item in items if item.get_closest_marker("nightly")]
-        config.hook.pytest_deselected(items=nightly)
-        items[:] = [item for item in items if item not in nightly]
+    """Deselects the tests with these markers unless their variable is set."""
+    for marker, variable in ("nightly", "WRS_TEST_NIGHTLY"), ("orms", "WRS_TEST_ORMS"):
+        if not os.environ.get(variable):
+            marked = [item for item in items if item.get_closest_marker(marker)]
+            config.hook.pytest_deselected(items=marked)
+            items[:] = [item for item in items if item not in marked]
 
 
 @pytest.fixture(scope="session")

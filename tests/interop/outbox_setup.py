@@ -61,8 +61,8 @@ def glommio() -> str:
 class Database:
     """A new database in a PostgreSQL that listens on TCP. The tests use it as a superuser, and wrs as `role`."""
 
-    def __init__(self, postgres: Postgres, options: str = "") -> None:
-        self.postgres = postgres
+    def __init__(self, postgres: Postgres, options: str = "", *, table: str = "wrs_outbox") -> None:
+        self.postgres, self.table = postgres, table
         self.name = self.role = f"outbox_{next(numbers)}"
         with psycopg.connect(postgres.url, autocommit=True) as connection:
             connection.execute(f"CREATE DATABASE {self.name} {options}")
@@ -75,9 +75,10 @@ class Database:
         return psycopg.connect(self.postgres.url, dbname=self.name, client_encoding="UTF8", autocommit=autocommit)
 
     def create_tables(self, binary: str) -> Database:
+        """Creates them with the default names."""
         schema = subprocess.check_output([binary, "outbox", "schema"], env={}, text=True, timeout=PATIENCE)
         grants = re.findall(r"^GRANT .* TO (?=wrs;)", examples("outbox.md", "sql", "Set up the table")[0], re.MULTILINE)
-        self.query(schema + "".join(f"{grant}{self.role};" for grant in grants))
+        self.query(schema + "".join(f"{grant}{self.role};" for grant in grants).replace("wrs.outbox", "wrs_outbox"))
         return self
 
     def query(self, statement: str, *values: object) -> list[Any]:
@@ -88,19 +89,20 @@ class Database:
 
     def insert(self, channel: str, *texts: str, **options: object) -> None:
         """Inserts rows in one transaction."""
+        rows = [(channel, text, json.dumps(options, ensure_ascii=False)) for text in texts]
         with self.connect() as connection:
-            connection.cursor().executemany(INSERT, [(channel, text, json.dumps(options, ensure_ascii=False)) for text in texts])
+            connection.cursor().executemany(INSERT.replace("wrs_outbox", self.table), rows)
 
     def wait_for(self, statement: str, expected: list[Any], patience: float = PATIENCE) -> None:
         with self.connect(autocommit=True) as connection:
             eventually(
                 lambda: [row[0] for row in connection.execute(statement)] == expected,
-                lambda: (self.query(statement), self.query("SELECT left(row::text, 300) FROM wrs_outbox row ORDER BY id LIMIT 5")),
+                lambda: (self.query(statement), self.query(f"SELECT left(row::text, 300) FROM {self.table} row ORDER BY id LIMIT 5")),
                 patience,
             )
 
     def wait_until_empty(self, patience: float = PATIENCE) -> None:
-        self.wait_for("SELECT EXISTS (SELECT FROM wrs_outbox)", [False], patience)
+        self.wait_for(f"SELECT EXISTS (SELECT FROM {self.table})", [False], patience)
 
     def prepare_holding(self) -> None:
         """Adds the trigger for `hold_deletes`."""

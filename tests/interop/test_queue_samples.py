@@ -249,7 +249,7 @@ def test_a_429_of_the_provider_pauses_only_its_tenant(desk: HelpDesk) -> None:
 
 def test_a_deadline_is_moved_and_cancelled_with_its_transaction(stack: ExitStack, desk: HelpDesk, monkeypatch: pytest.MonkeyPatch) -> None:
     db, *_ = follow_outbox(stack, desk.reader)
-    db.query(f"SET ROLE shop; {desk.create_tickets} INSERT INTO tickets VALUES ('acme', 1), ('acme', 2)")
+    db.query(f"SET ROLE shop; {desk.create_tickets} INSERT INTO tickets VALUES ('acme', 1), ('acme', 2), ('acme', 3)")
     monkeypatch.setenv("DATABASE_URL", desk.reader.run("echo $DATABASE_URL"))
 
     def set_deadline(ticket: int, when: datetime | None, *, rolls_back: bool = False) -> None:
@@ -269,8 +269,14 @@ def test_a_deadline_is_moved_and_cancelled_with_its_transaction(stack: ExitStack
             set_deadline(ticket, when)
         set_deadline(1, now, rolls_back=True)
         assert [task["due"] for task in desk.waiting_deadlines()] == [when.timestamp() * 1000] * 2
-    for ticket, when_or_none in (1, now), (1, None), (2, datetime.now(UTC)):
-        set_deadline(ticket, when_or_none)
+    set_deadline(1, None, rolls_back=True)
+    assert len(desk.waiting_deadlines()) == 2
+    set_deadline(1, None)
+    assert [task["group"] for task in desk.waiting_deadlines()] == ["acme:2"]
+    for ticket in (3, 2):
+        set_deadline(ticket, datetime.now(UTC))
+    # The task of this ticket starts before a cancel has arrived.
+    db.query("UPDATE tickets SET due = NULL WHERE id = 3")
     desk.start_worker()
     desk.wait_for_mails(1)
     eventually(lambda: desk.reader.api("GET", "/channels/desk:deadlines")["totals"]["succeeded"] == 2, desk.waiting_deadlines)
