@@ -181,14 +181,16 @@ def test_only_the_option_turns_the_outbox_on(db: Database, config: pathlib.Path,
 
 def test_the_sample_of_the_manual_passes_and_releases_the_lease(postgres: Postgres, binary: str, tmp_path: pathlib.Path) -> None:
     db = Database(postgres).create_tables(binary)
-    db.query(f"GRANT ALL ON wrs_outbox TO {db.role}")
+    db.query(f"GRANT ALL ON wrs_outbox TO {db.role}; CREATE SCHEMA wrs; GRANT USAGE ON SCHEMA wrs TO {db.role}")
+    for table in "outbox", "outbox_lease":
+        db.query(f"ALTER TABLE wrs_{table} SET SCHEMA wrs; ALTER TABLE wrs.wrs_{table} RENAME TO {table}")
     [sample] = examples("testing.md", "python", "Test code that uses the outbox")
     (tmp_path / "conftest.py").write_text(examples("testing.md", "python", "pytest")[0])
     (tmp_path / "test_orders.py").write_text(sample)
-    (tmp_path / "wrs.toml").write_text(CONFIG)
+    (tmp_path / "wrs.toml").write_text(examples("outbox.md", "toml")[0] + CONFIG)
     env = os.environ | {"TEST_DATABASE_URL": db.url(), "PYTHONPATH": str(ROOT / "clients/python")}
     subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=tmp_path, env=env, check=True, timeout=3 * PATIENCE)
-    assert db.query("SELECT expires <= now() FROM wrs_outbox_lease") == [True]
+    assert db.query("SELECT expires <= now() FROM wrs.outbox_lease") == [True]
 
 
 def test_the_test_server_of_node(postgres: Postgres, binary: str, config: pathlib.Path) -> None:
