@@ -326,24 +326,77 @@ describe('the accuracy of the console', { skip: withoutChromium }, () => {
     await soon(level, 'info');
   });
 
+  async function mockOutbox(page) {
+    const outbox = { metrics: {}, samples: 0, queries: 0, response: { json: { data: { refused: [], waiting: [] } } } };
+    await page.route('**/metrics', (route) => {
+      outbox.samples++;
+      return route.fulfill({ body: Object.entries(outbox.metrics).map(([name, value]) => `wrs_outbox_${name} ${value}\n`).join('') });
+    });
+    await page.route('**/outbox', (route) => {
+      outbox.queries++;
+      return route.fulfill(outbox.response);
+    });
+    return outbox;
+  }
+
   test('the overview has a line for the outbox only if the node has one', async (t) => {
     const { page } = await openConsole(t, 'overview');
     const line = page.locator('p.outbox');
     await line.waitFor({ state: 'attached' });
     assert.equal(await line.isVisible(), false);
-    let metrics = {};
-    await page.route('**/metrics', (route) => route.fulfill({ body: Object.entries(metrics).map(([name, value]) => `wrs_outbox_${name} ${value}\n`).join('') }));
+    const outbox = await mockOutbox(page);
     for (const [values, className, text] of [
       [{ connected: 1 }, 'outbox hint', 'Outbox: 0 rows to publish. Refused: 0.'],
       [{ connected: 1, backlog_rows: 1200, waiting_rows: 7, oldest_seconds: 120, refused_rows: 1 }, 'outbox notice warn',
         'Outbox: 1,200 rows to publish, the oldest for 2 min. Waiting for a channel or group: 7. Refused: 1.'],
       [{ connected: 1, foreign: 1, stranded: 1 }, 'outbox notice warn',
         'Outbox: rows wait, and no server forwards them. This installation does not own the table, and leaves it alone. "wrs outbox adopt" hands it over. Refused: 0.'],
-      [{ connected: 0, backlog_rows: 3 }, 'outbox notice', 'Outbox: this node cannot use the database. The event outbox-unavailable in its log has the reason.'],
+      [{ connected: 0, backlog_rows: 3 }, 'outbox notice', 'This node cannot use the outbox. Committed rows stay in the table. The log event outbox-unavailable has the reason.'],
     ]) {
-      metrics = values;
+      outbox.metrics = values;
       await soon(() => line.textContent(), text);
       assert.deepEqual([await line.isVisible(), await line.getAttribute('class')], [true, className]);
     }
+  });
+
+  test('the overview lists the rows that stay in the outbox, and queries the database only while there is a problem', async (t) => {
+    const { page, press, cells } = await openConsole(t, 'overview', /status of 503/);
+    const outbox = await mockOutbox(page);
+    const line = page.locator('p.outbox');
+    const cards = page.locator('section[aria-label$="rows of the outbox"]:visible');
+    const row = async (kind) => (await Promise.all(['Row id', 'Channel', 'Reason', 'Age'].map((title) => cells(`${kind} rows of the outbox`, title)))).flat();
+    async function expectNoQueries() {
+      outbox.metrics = { connected: 1, backlog_rows: 5 };
+      await soon(() => line.textContent(), 'Outbox: 5 rows to publish, the oldest for 0 s. Refused: 0.');
+      await soon(() => cards.count(), 0);
+      const { queries, samples } = outbox;
+      await soon(() => outbox.samples >= samples + 3, true);
+      assert.equal(outbox.queries, queries);
+    }
+    await expectNoQueries();
+    assert.equal(outbox.queries, 0);
+
+    const [markup, id] = ['<img src=x>', '9007199254740993'];
+    const refused = [{ id, channel: markup, age: 120000, error: `Unknown option ${markup}.` }];
+    const waiting = [{ id: 7, channel: 'jobs:mail', age: 3000, group: 'order-7', reason: 'group-full', remedy: 'Raise groupSize.' }];
+    const listing = (foreign) => ({ body: JSON.stringify({ data: { foreign, refused, waiting } }).replace(`"${id}"`, id) });
+    Object.assign(outbox, { metrics: { connected: 1, waiting_rows: 1 }, response: listing(false) });
+    await soon(() => row('Refused'), [id, markup, `Unknown option ${markup}.`, '2 min']);
+    assert.deepEqual(await row('Waiting'), ['7', 'jobs:mailgroup order-7', 'group-fullRaise groupSize.', '3 s']);
+    assert.equal(await cards.count(), 2);
+    refused.push(...[6, 5, 4, 3, 2].map((id) => ({ ...refused[0], id })));
+    Object.assign(outbox, { metrics: { connected: 1, refused_rows: 1, foreign: 1 }, response: listing(true) });
+    await soon(() => cards.locator('h2').allTextContents(), ['Refused rows of the outbox']);
+    assert.equal(await cards.locator('tbody tr').count(), 5);
+    await press('Show more refused rows of the outbox');
+    assert.equal(await cards.locator('tbody tr').count(), 6);
+
+    const detail = `This node cannot use the outbox: ${markup}. Committed rows stay in the table.`;
+    outbox.response = { status: 503, json: { detail } };
+    await page.getByText(`The rows of the outbox could not be listed. ${detail}`).waitFor();
+    outbox.metrics = { connected: 0 };
+    await soon(() => line.textContent(), detail);
+    await expectNoQueries();
+    assert.equal(await page.getByText('could not be listed').count(), 0);
   });
 });

@@ -1,11 +1,12 @@
-// The overview: the node's key numbers and live charts, and the queues and webhooks that need attention.
+// The overview: the node's key numbers and live charts, and the queues, webhooks and outbox rows that need attention.
 
 import { request } from './api.js';
 import { chart } from './chart.js';
 import { clusterProblem } from './cluster.js';
 import { html, update } from './dom.js';
-import { counted, duration, exact } from './format.js';
+import { exact } from './format.js';
 import { latest, nodeSamples, onSample } from './metrics.js';
+import { outboxProblems } from './outbox.js';
 import { poll } from './poll.js';
 import { queueProblems } from './queue_problems.js';
 import { address } from './route.js';
@@ -29,41 +30,22 @@ const TILES = [
   { label: 'Live nodes', metric: 'wrs_live_members', view: 'nodes' },
 ];
 
-/** A row that has waited for longer needs attention. */
-const OUTBOX_LAG_SECONDS = 60;
-
-/** @param {HTMLElement} line It is hidden on a node without an outbox. */
-function showOutbox(line) {
-  const connected = latest('wrs_outbox_connected');
-  const [backlog = 0, waiting = 0, oldest = 0, refused = 0] = ['backlog_rows', 'waiting_rows', 'oldest_seconds', 'refused_rows'].map((name) => latest(`wrs_outbox_${name}`));
-  const [isForeign, isStranded] = [latest('wrs_outbox_foreign'), latest('wrs_outbox_stranded')];
-  line.hidden = connected === undefined;
-  line.className = `outbox ${!connected ? 'notice' : isForeign || isStranded || refused || oldest > OUTBOX_LAG_SECONDS ? 'notice warn' : 'hint'}`;
-  update(line, !connected ? 'Outbox: this node cannot use the database. The event outbox-unavailable in its log has the reason.' : [
-    isStranded ? 'Outbox: rows wait, and no server forwards them.'
-      : `Outbox: ${counted(backlog, 'row')} to publish${backlog ? `, the oldest for ${duration(oldest * 1000)}` : ''}.`,
-    isForeign && 'This installation does not own the table, and leaves it alone. "wrs outbox adopt" hands it over.',
-    waiting && `Waiting for a channel or group: ${exact(waiting)}.`,
-    `Refused: ${exact(refused)}.`,
-  ].filter(Boolean).join(' '));
-}
-
 /** @type {import('./route.js').View} */
 export function showOverview(root, _params, signal) {
   const [status, health] = [notice(), notice()];
-  const outbox = html('p');
+  const outbox = outboxProblems(signal);
   const description = html('span', {}, 'Live metrics of this node.');
   const values = TILES.map(() => html('strong'));
   const tiles = TILES.map(({ label, view }, index) => html('a', { class: 'panel tile', href: address(view) }, values[index], label));
   const charts = CHARTS.map((options) => chart(nodeSamples, options));
   const body = html('div', {}, html('div', { class: 'tiles' }, ...tiles), html('div', { class: 'charts' }, ...charts.map(({ element }) => element)));
-  root.append(heading('Overview', description), status.element, health.element, outbox, html('div', { class: 'stack' }, queueProblems(signal), webhookProblems(signal), body));
+  root.append(heading('Overview', description), status.element, health.element, ...outbox.notices,
+    html('div', { class: 'stack' }, queueProblems(signal), webhookProblems(signal), ...outbox.cards, body));
 
   onSample(signal, (error) => {
     status.report(error);
     body.classList.toggle('outdated', Boolean(error));
     for (const [index, { metric }] of TILES.entries()) update(values[index], exact(latest(metric)));
-    showOutbox(outbox);
     for (const { draw } of charts) draw();
   });
   // The metrics report a node that does not respond.
