@@ -157,20 +157,22 @@ impl Round {
         round
     }
 
-    /// Puts the commands that have waited first, and the cancels that follow no message of their group. The node runs those together.
+    /// Puts the cancels and the commands that have waited first. A cancel that follows a message of its group goes to its lane, and deletes
+    /// the message from there. If that depended on timing, a restored database could publish a message whose cancel is known already.
     fn advance_commands(&mut self) {
         let mut groups = BTreeSet::new();
-        let (mut first, mut others): (VecDeque<_>, VecDeque<_>) =
-            self.queue.drain(..).partition(|entry| match entry.message.command {
-                Some(_) if entry.row.lane != NEW => true,
-                Some(command) => command == Command::Cancel && !groups.contains(&entry.lane(Hold::Group)),
-                None => {
-                    groups.insert(entry.lane(Hold::Group));
-                    false
-                }
-            });
-        first.append(&mut others);
-        self.queue = first;
+        for entry in self.queue.iter().filter(|entry| entry.row.lane == NEW && entry.message.group.is_some()) {
+            let lane = entry.lane(Hold::Command);
+            if entry.message.command.is_none() {
+                groups.insert(lane);
+            } else if groups.contains(&lane) {
+                self.failed.insert(lane);
+            }
+        }
+        let is_first = |entry: &Entry| {
+            entry.message.command.is_some_and(|command| command == Command::Cancel || entry.row.lane != NEW)
+        };
+        self.queue.make_contiguous().sort_by_key(|entry| !is_first(entry));
     }
 
     /// The cancels whose groups may have earlier rows in other lanes.

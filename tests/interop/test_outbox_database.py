@@ -132,7 +132,7 @@ def test_a_client_certificate_and_the_schema_of_prisma(stack: ExitStack, binary:
     with db.connect(autocommit=True) as connection:
         connection.execute("ALTER SYSTEM SET ssl_ca_file = 'clients.pem'")
         connection.execute("SELECT pg_reload_conf()")
-    authority.issue_cert(common_name=db.role).private_key_and_cert_chain_pem.write_to_path(both := tmp_path / "client.pem")
+    authority.issue_cert("client.example", common_name=db.role).private_key_and_cert_chain_pem.write_to_path(both := tmp_path / "client.pem")
     eventually(lambda: "client certificate" in check(binary, db.url("schema=app"))[1], lambda: check(binary, db.url("schema=app")))
     status, output = check(binary, db.url(f"schema=app&sslcert={both}&sslkey={both}"))
     assert status == 0 and '"app"."wrs_outbox" is usable' in output, output

@@ -40,6 +40,7 @@ fn explain(io: &Io, row: &OutboxRow) -> (&'static str, &'static str) {
         None if !has_namespace => {
             ("no-channel", "The channel does not exist. Add its namespace to the configuration, or delete its rows.")
         }
+        _ if row.is_command => ("unavailable", "The command has not been confirmed yet, and is retried."),
         _ if row.group.is_some() => (
             "group-full",
             "The group is full. Let workers finish its tasks, discard its dead letters, or raise groupSize.",
@@ -70,18 +71,21 @@ impl OutboxLists {
 
     pub(super) fn on_listed(&mut self, io: &mut Io, key: Key, listed: Result<&OutboxRows, &str>) {
         let Some(conn) = self.pending.remove(&key) else { return };
-        let response = listed.map(|OutboxRows { is_pending, is_foreign, rows }| {
+        let response = listed.map(|OutboxRows { is_pending, metrics, rows }| {
+            // A test would otherwise miss the rows that another server has taken.
+            let mut is_pending = *is_pending || io.cx.config.is_test_server && !metrics.is_forwarding;
             let (mut refused, mut waiting) = (Vec::<Value>::new(), Vec::<Value>::new());
-            for row @ OutboxRow { id, key, channel, group, error, age } in rows {
+            for row @ OutboxRow { id, key, channel, group, is_command, error, age } in rows {
                 let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
                 if let Some(error) = error {
                     refused.push(json!({"id": id, "key": key, "channel": channel, "age": age, "error": error}));
                 } else {
                     let (reason, remedy) = explain(io, row);
+                    is_pending |= *is_command && reason != "no-channel";
                     waiting.push(json!({"id": id, "key": key, "channel": channel, "age": age, "group": group, "reason": reason, "remedy": remedy}));
                 }
             }
-            Response::data("Success.", &json!({"pending": is_pending, "foreign": is_foreign, "refused": refused, "waiting": waiting}))
+            Response::data("Success.", &json!({"pending": is_pending, "foreign": metrics.is_foreign, "refused": refused, "waiting": waiting}))
         });
         let unavailable = |why| format!("This node cannot use the outbox: {why}. Committed rows stay in the table.");
         io.complete(conn, response.map_err(|why| Problem::unavailable(unavailable(why), RETRY_AFTER)));

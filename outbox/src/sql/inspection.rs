@@ -20,6 +20,8 @@ pub struct StuckRow {
     pub channel: String,
     /// The group that it waits for.
     pub group: Option<String>,
+    /// Whether it is a command that waits.
+    pub is_command: bool,
     /// Why it was refused.
     pub error: Option<String>,
     /// The time since its insert.
@@ -29,7 +31,7 @@ pub struct StuckRow {
 /// What the table has now.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Inspection {
-    /// Whether a row has not been tried yet, or a command waits.
+    /// Whether a row has not been tried yet.
     pub is_pending: bool,
     /// The newest refused rows, and then the first row of each waiting lane.
     pub rows: Vec<StuckRow>,
@@ -58,13 +60,13 @@ impl<C: Connection> Session<C> {
             let (lane, error) = (text(2).unwrap_or_default(), text(4));
             let is_waiting = lane.starts_with(WAIT);
             // A row whose error was cleared is about to be new.
-            inspection.is_pending |=
-                if is_waiting { !is_of_channel(&lane) && !is_of_group(&lane) } else { error.is_none() };
+            inspection.is_pending |= !is_waiting && error.is_none();
             inspection.rows.extend((is_waiting || error.is_some()).then(|| StuckRow {
                 id: Self::field(&row, 0).unwrap_or_default(),
                 key: text(1).unwrap_or_default(),
                 channel: if is_waiting { channel_of(&lane).to_owned() } else { text(3).unwrap_or_default() },
                 group: lane.split(' ').nth(2).filter(|_| is_waiting && is_of_group(&lane)).map(str::to_owned),
+                is_command: is_waiting && !is_of_channel(&lane) && !is_of_group(&lane),
                 error,
                 age: Self::duration(&row, 5).unwrap_or_default(),
             }));

@@ -30,10 +30,10 @@ pub struct OutboxMetrics {
 /// The rows that stay in the outbox.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct OutboxRows {
-    /// Whether a row has not been tried yet, or a command waits.
+    /// Whether a row has not been tried yet.
     pub is_pending: bool,
-    /// See [`OutboxMetrics::is_foreign`].
-    pub is_foreign: bool,
+    /// What the host has last reported.
+    pub metrics: OutboxMetrics,
     /// Some refused rows, and the first waiting row of some channels and groups.
     pub rows: Vec<OutboxRow>,
 }
@@ -49,6 +49,8 @@ pub struct OutboxRow {
     pub channel: String,
     /// The group that it waits for.
     pub group: Option<String>,
+    /// Whether it is a command that waits.
+    pub is_command: bool,
     /// Why it was refused.
     pub error: Option<String>,
     /// The time since its insert.

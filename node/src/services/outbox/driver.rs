@@ -109,7 +109,7 @@ pub(super) async fn run(
                 Action::Cancel(stream) => drop(streams.remove(&stream)),
                 Action::Log(event) => node.log.write(logged(event)),
                 Action::Report(metrics) => {
-                    super::lister::IS_FOREIGN.store(metrics.is_foreign, Ordering::Relaxed);
+                    super::lister::METRICS.set(exported(metrics));
                     (node.report)(exported(metrics));
                 }
             }

@@ -1,12 +1,12 @@
 //! Reads the rows for `GET /outbox`. It has a connection of its own while it is in use, so that it works without the lease.
 
+use std::cell::Cell;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::timeout;
-use wrs_core::host::{OutboxRow, OutboxRows};
+use wrs_core::host::{OutboxMetrics, OutboxRow, OutboxRows};
 use wrs_core::input::Input;
 use wrs_outbox::sql::{Inspection, StuckRow, Tables};
 
@@ -22,7 +22,11 @@ const LINGER: Duration = Duration::from_secs(10);
 type Request = (u64, Notifier);
 
 static REQUESTS: OnceLock<Sender<Request>> = OnceLock::new();
-pub(super) static IS_FOREIGN: AtomicBool = AtomicBool::new(false);
+
+thread_local! {
+    /// What the forwarder, which has the same thread, has last reported.
+    pub(super) static METRICS: Cell<OutboxMetrics> = Cell::default();
+}
 
 /// `notifier` gets the result as `Input::OutboxListed`.
 pub(crate) fn list(request: u64, notifier: Notifier) {
@@ -67,10 +71,14 @@ pub(super) async fn run(server: Server, tables: Tables, mut queue: Receiver<Requ
 }
 
 fn exported(Inspection { is_pending, rows }: Inspection) -> OutboxRows {
-    let export = |StuckRow { id, key, channel, group, error, age }| OutboxRow { id, key, channel, group, error, age };
-    OutboxRows {
-        is_pending,
-        is_foreign: IS_FOREIGN.load(Ordering::Relaxed),
-        rows: rows.into_iter().map(export).collect(),
-    }
+    let export = |StuckRow { id, key, channel, group, is_command, error, age }| OutboxRow {
+        id,
+        key,
+        channel,
+        group,
+        is_command,
+        error,
+        age,
+    };
+    OutboxRows { is_pending, metrics: METRICS.get(), rows: rows.into_iter().map(export).collect() }
 }
