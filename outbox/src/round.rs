@@ -122,8 +122,8 @@ pub(crate) struct Round {
     request_rows: usize,
     /// The channels with any failure. Each can cost a request, so their rows are left to a later round once this one has run out of time.
     troubled: BTreeSet<String>,
-    /// The lanes of the groups in which a cancel has deleted tasks, each with the keys of its rows since then.
-    cancelled: BTreeMap<String, BTreeSet<String>>,
+    /// The lanes of the groups in which a cancel has deleted tasks.
+    cancelled: BTreeSet<String>,
     published: Vec<Row>,
     moves: Vec<Move>,
     progress: BTreeMap<String, Progress>,
@@ -375,17 +375,12 @@ impl Round {
     }
 
     /// Takes the receipt of each row. A cancel that has deleted tasks is new to the queue. If a later row of its group is not, its task
-    /// was there before the cancel.
+    /// was there before the cancel. A key of the application's own may also be that of another row, and so always counts.
     fn may_have_been_cancelled(&mut self, entry: &Entry, receipt: &Reply) -> bool {
         if entry.message.command == Some(Command::Cancel) && receipt.clients > 0 {
-            self.cancelled.insert(entry.lane(Hold::Group), BTreeSet::new());
+            self.cancelled.insert(entry.lane(Hold::Group));
         }
-        if entry.message.command.is_some() || self.cancelled.is_empty() {
-            return false;
-        }
-        let key = entry.message.key.as_ref().unwrap_or(&entry.row.key);
-        self.cancelled.get_mut(&entry.lane(Hold::Group)).is_some_and(|keys| keys.insert(key.clone()))
-            && receipt.repeated
+        receipt.repeated && entry.message.key.is_none() && self.cancelled.contains(&entry.lane(Hold::Group))
     }
 
     /// Ends a complete round. Returns the changes of the rows that stay in the table, and what has become of each lane that was read.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde_json::json;
 use serde_json::value::RawValue;
+use serde_json::{Value, json};
 
 use crate::settings::Settings;
 
@@ -146,6 +146,11 @@ impl Message {
         let decoded = serde_json::from_str::<String>(options).ok();
         let options: Option<BTreeMap<String, &RawValue>> = serde_json::from_str(decoded.as_deref().unwrap_or(options))
             .map_err(|_| malformed("The options must be a JSON object."))?;
+        // A cancel makes PostgreSQL read the options of waiting rows, and it fails for some escapes.
+        if decoded.as_ref().is_some_and(|text| text.contains("\\u0000") || serde_json::from_str::<Value>(text).is_err())
+        {
+            return Err(malformed("The options must be valid Unicode, without the character NUL."));
+        }
         let given = || options.iter().flatten().map(|(name, value)| (name, value.get()));
         let kind = given().find(|(name, value)| (settings.is_same_name)(name, "type") && *value != "null");
         let command = match kind.map(|(_, value)| value) {

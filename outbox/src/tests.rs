@@ -123,8 +123,15 @@ fn a_delay_counts_from_the_insert_and_a_time_stays_as_it_is() {
 #[test]
 fn options_cannot_change_what_a_row_is() {
     let long = json!({"name": "x".repeat(5_000)});
-    for options in [json!({"channels": ["b"]}), json!({"DATA": 1}), json!({"resent": 1}), json!([1]), json!("x"), long]
-    {
+    for options in [
+        json!({"channels": ["b"]}),
+        json!({"DATA": 1}),
+        json!({"resent": 1}),
+        json!([1]),
+        json!("x"),
+        json!(r#"{"user":"\u0000"}"#),
+        long,
+    ] {
         assert!(message(row(1, "a", options.clone()), Guard::Key, 0).is_err(), "{options}");
     }
     assert!(message(Row { data: None, ..row(1, "a", Value::Null) }, Guard::Key, 0).unwrap_err().starts_with("413 "));
@@ -138,6 +145,21 @@ fn options_may_be_encoded_twice_and_bytes_are_refused() {
         |data: &str, options| message(Row { data: Some(data.to_owned()), ..row(1, "a", options) }, Guard::Key, 0);
     assert!(with_data(r"\x7b7d", Value::Null).unwrap_err().contains("as bytes"));
     assert!(with_data(r"\x7b7d", json!({"type": "text"})).is_ok() && with_data(r"\x7b7", Value::Null).is_ok());
+}
+
+#[test]
+fn a_task_is_added_again_if_only_the_key_of_its_cancel_was_forgotten() {
+    let options =
+        [json!({"type": "cancel-group", "group": "a"}), json!({"group": "a"}), json!({"group": "a", "key": "own"})];
+    let rows = options.into_iter().zip(1..).map(|(options, id)| row(id, "q", options));
+    let (mut round, mut notes) = (round(rows.collect()), Notes::default());
+    round.next_request(BODY_MAX, Duration::ZERO, PATIENCE, &mut notes).unwrap();
+    let response =
+        br#"{"data":[{"status":200,"clients":1},{"status":200,"repeated":true},{"status":200,"repeated":true}]}"#;
+    round.on_response(200, response, false, &mut notes).unwrap();
+    let again: Value =
+        serde_json::from_slice(&round.next_request(BODY_MAX, Duration::ZERO, PATIENCE, &mut notes).unwrap()).unwrap();
+    assert_eq!(again, json!({"messages": [{"channels": ["q"], "data": "2", "group": "a"}]}));
 }
 
 #[test]

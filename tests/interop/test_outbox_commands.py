@@ -68,14 +68,6 @@ def test_a_cancel_keeps_its_place_and_applies_once(db: Database, node: Node) -> 
     assert [each["cursor"] for each in node.tasks(queue)] == [each["cursor"] for each in tasks]
 
 
-def test_a_repeated_transaction_does_not_lose_the_task_with_its_own_key(db: Database, node: Node) -> None:
-    queue = unique("jobs")
-    for _ in range(2):
-        commit(db, cancel(queue, "a"), task(queue, "once", "a", key="order-7"), task(queue, "twice", "a", key="order-7"))
-        db.wait_until_empty()
-        assert node.stored(queue) == ["once"]
-
-
 def test_many_cancels_and_a_large_group(db: Database, node: Node) -> None:
     queue, groups = unique("jobs"), [str(number) for number in range(1100)]
     commit(db, *(task(queue, "x", group) for group in [*groups, *["large"] * 1500]))

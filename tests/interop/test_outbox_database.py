@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 import pytest
 import trustme
 from outbox_setup import IS_NIGHTLY, PASSWORD, Database, Deployment, Node, unique
-from postgres import Postgres
+from postgres import Postgres, program
 from processes import PATIENCE, eventually, reserve_port
 
 
@@ -121,6 +121,10 @@ def test_the_schema_revokes_default_grants(binary: str, postgres: Postgres) -> N
     db.create_tables(binary)
     rights = "SELECT DISTINCT grantee::regrole || ' ' || privilege_type FROM pg_class, aclexplode(relacl) WHERE relname LIKE 'wrs_outbox%%' AND grantee NOT IN (relowner, %s::regrole)"
     assert db.query(rights, db.role) == ['"Back up" SELECT']
+    # psql continues after an error.
+    schema = subprocess.check_output([binary, "outbox", "schema"], env={}, text=True)
+    again = subprocess.run([program("psql"), f"{postgres.url}&dbname={db.name}"], input=schema, capture_output=True, text=True, check=False)
+    assert "already exists" in again.stderr and check(binary, db.url())[0] == 0
 
 
 def test_a_client_certificate_and_the_schema_of_prisma(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:

@@ -77,7 +77,7 @@ fn is_routine(head: &RequestHead, problem: &Problem) -> bool {
     match head.target.path() {
         // Browsers ask for the icon by themselves, and a load balancer asks for readiness all the time.
         "/favicon.ico" | "/readyz" => true,
-        "/ready" => problem.status == StatusCode::SERVICE_UNAVAILABLE,
+        "/ready" | "/outbox" => problem.status == StatusCode::SERVICE_UNAVAILABLE,
         // Each node asks this at `WRS_DOMAIN`, without a token, to discover other nodes.
         "/cluster" => {
             problem.status == StatusCode::UNAUTHORIZED

@@ -1,4 +1,7 @@
 -- The outbox of wrs. Insert only channel, data and options.
+-- This is one statement, so that it revokes nothing if the tables exist.
+DO $wrs$ DECLARE statement text; BEGIN
+
 CREATE TABLE {table} (
     -- Keep this column before id, so that a transaction has its own number before it takes one for a row.
     xact bigint NOT NULL DEFAULT pg_current_xact_id()::text::bigint,
@@ -36,12 +39,12 @@ CREATE TABLE {lease} (
 
 -- A role that can write publishes with the rights of the API token, so this revokes what the database grants on every new table.
 -- Roles other than PUBLIC, anon and authenticated keep the right to read, which a backup needs.
-DO $wrs$ DECLARE statement text; BEGIN
-    FOR statement IN SELECT DISTINCT 'REVOKE '
-        || CASE WHEN grantee = 0 OR grantee::regrole::text IN ('anon', 'authenticated') THEN 'ALL' ELSE privilege_type END
-        || ' ON ' || oid::regclass || ' FROM ' || CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
-        FROM pg_class, aclexplode(relacl)
-        WHERE oid IN ({table name}::regclass, {lease name}::regclass, pg_get_serial_sequence({table name}, 'id')::regclass)
-            AND grantee <> relowner AND (privilege_type <> 'SELECT' OR grantee = 0 OR grantee::regrole::text IN ('anon', 'authenticated'))
-    LOOP EXECUTE statement; END LOOP;
+FOR statement IN SELECT DISTINCT 'REVOKE '
+    || CASE WHEN grantee = 0 OR grantee::regrole::text IN ('anon', 'authenticated') THEN 'ALL' ELSE privilege_type END
+    || ' ON ' || oid::regclass || ' FROM ' || CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
+    FROM pg_class, aclexplode(relacl)
+    WHERE oid IN ({table name}::regclass, {lease name}::regclass, pg_get_serial_sequence({table name}, 'id')::regclass)
+        AND grantee <> relowner AND (privilege_type <> 'SELECT' OR grantee = 0 OR grantee::regrole::text IN ('anon', 'authenticated'))
+LOOP EXECUTE statement; END LOOP;
+
 END $wrs$;

@@ -227,7 +227,7 @@ impl Judge {
         }
     }
 
-    /// Makes every unknown field a mistake, for a sender that reads no warnings.
+    /// Makes every unknown field a mistake, for the outbox's rows, whose warnings nobody would read.
     pub(crate) fn strict_if(self, refuses_unknown: bool) -> Self {
         Judge { refuses_unknown, ..self }
     }
@@ -290,6 +290,11 @@ impl Judge {
         if !self.warnings.is_full() {
             let advice = advice.map(Advice::sentence).unwrap_or_else(|| match table.listed_names(Some(Place::Query)) {
                 names if names.is_empty() => "This request takes no fields.".to_owned(),
+                names if self.refuses_unknown => {
+                    let names = names.split(", ").filter(|name| !["channels", "data", "resent"].contains(name));
+                    let commands = "A command has the \"type\" \"cancel-group\" or \"recheck\".";
+                    format!("The options of a row are {}. {commands}", Vec::from_iter(names).join(", "))
+                }
                 names => format!("The known fields are {names}."),
             });
             if self.refuses_unknown {

@@ -8,7 +8,7 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::timeout;
 use wrs_core::host::{OutboxMetrics, OutboxRow, OutboxRows};
 use wrs_core::input::Input;
-use wrs_outbox::sql::{Inspection, StuckRow, Tables};
+use wrs_outbox::sql::{Inspection, Session, StuckRow, Tables};
 
 use super::database;
 use super::url::Server;
@@ -55,13 +55,15 @@ pub(super) async fn run(server: Server, tables: Tables, mut queue: Receiver<Requ
             continue;
         }
         let inspect = async {
-            let open = match session.take() {
-                Some(open) => open,
-                None => database::open(&server, &tables, 0).await?,
-            };
-            let inspection = open.inspect().await?;
-            session = Some(open);
-            Ok::<_, String>(exported(inspection))
+            // The database may have closed a kept connection.
+            if let Some(open) = &session
+                && let Ok(inspection) = Session::inspect(open).await
+            {
+                return Ok(exported(inspection));
+            }
+            session = None;
+            let open = database::open(&server, &tables, 0).await?;
+            Ok::<_, String>(exported(session.insert(open).inspect().await?))
         };
         let rows = inspect.await;
         for (request, notifier) in requests.drain(..) {

@@ -38,6 +38,8 @@ fn an_invalid_url_is_refused_without_its_password() {
         "postgres://u:hunter2@/db",
         "postgres://u:hunter2@h/db?sslrootcert=system&sslmode=disable",
         "postgres://u:hunter2@h/db?sslcert=ca.pem",
+        "postgres://u:hunter2@h/db?sslrootcert=",
+        "jdbc:postgresql://h/db?user=u@server&password=hunter2",
         "postgres://u@h/db?sslpassword=hunter2",
         "postgres://u:hunter2@h/db?gssencmode=require",
         "postgres://u:hunter2@h/db?require_auth=scram-sha-256",

@@ -103,6 +103,7 @@ impl Parameters {
                 let mode = MODES.iter().position(|mode| *mode == value);
                 self.mode = self.mode.max(Some(mode.ok_or(format!("{name} must be one of {}", MODES.join(", ")))?));
             }
+            ("sslrootcert", "") => return Err("sslrootcert is empty".to_owned()),
             ("sslrootcert", _) => self.roots = text,
             ("sslcert", _) => self.certificate = text,
             ("sslkey", _) => self.key = text,
@@ -160,6 +161,9 @@ pub(super) fn parse(url: &str) -> Result<Url, String> {
     }
     // A password may contain a question mark.
     let (credentials, rest) = url.split_at(url.find('@').unwrap_or(0));
+    if credentials.split_once('/').is_some_and(|(_, path)| path.contains('?')) {
+        return Err("a parameter of the URL has an @; write it as %40".to_owned());
+    }
     let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
     let mut given = Parameters::default();
     for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
