@@ -26,7 +26,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(15);
 const SMALL_BYTES: usize = 2 << 10;
 /// The most rows that a survey counts.
 const SURVEY_ROWS_MAX: usize = 1_000_000;
-/// The pause between two looks of a statement that waits for a row, in seconds. It is ten times the last look if that is longer.
+/// The pause between two looks of a statement that waits for a row, in seconds. It is three times the last look if that is longer.
 const WAIT_STEP: f64 = 0.016;
 
 /// The database's default may be a stricter isolation, in which even a read can make the application's transactions fail. A statement that
@@ -342,7 +342,7 @@ impl<C: Connection> Session<C> {
                  EXIT WHEN has_row;
                  rest := {} - date_part('epoch', clock_timestamp() - statement_timestamp());
                  EXIT WHEN rest <= 0;
-                 PERFORM pg_sleep(least(rest, greatest({WAIT_STEP}, 10 * date_part('epoch', clock_timestamp() - looked))));
+                 PERFORM pg_sleep(least(rest, greatest({WAIT_STEP}, 3 * date_part('epoch', clock_timestamp() - looked))));
              END LOOP; END",
             duration.as_secs_f64()
         );

@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
-use ::http::StatusCode;
-
 use super::adapter::{Adapter, NodeEvent};
 use super::io::Io;
 use super::request::HttpRequest;
 use super::request::check_escapes;
+use crate::api::Response;
 use crate::api::create::check_content_type;
 use crate::api::problem::Problem;
 use crate::api::rechecks::read_scope;
-use crate::api::{RETRY_AFTER, Response};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ConnId};
 use crate::broker::bus::interface::{AdapterId, Key, Notification, Tag};
@@ -24,17 +22,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Rechecks {
     pending: BoxedMap<Key, ConnId>,
-}
-
-fn unconfirmed() -> Problem {
-    Problem::new(StatusCode::GATEWAY_TIMEOUT, "Not all nodes have confirmed the recheck. It is safe to repeat.")
-}
-
-pub(super) fn problem(error: RecheckError) -> Problem {
-    match error {
-        RecheckError::TooMany => Problem::unavailable("Too many rechecks are running. Retry later.", RETRY_AFTER),
-        RecheckError::Unconfirmed => unconfirmed(),
-    }
 }
 
 impl Rechecks {
@@ -53,7 +40,7 @@ impl Rechecks {
     fn give_up(&mut self, io: &mut Io, key: Key) {
         io.broker.cancel_recheck(key);
         if let Some(conn) = self.pending.remove(&key) {
-            io.complete(conn, Err(unconfirmed()));
+            io.complete(conn, Err(RecheckError::Unconfirmed.into()));
         }
     }
 }
@@ -64,8 +51,9 @@ impl Adapter for Rechecks {
             return debug_assert!(false, "{notification:?} was not requested");
         };
         let Some(conn) = self.pending.remove(&key) else { return };
-        let response =
-            result.map(|counts| Response::data("Success: the rights were checked again.", &counts)).map_err(problem);
+        let response = result
+            .map(|counts| Response::data("Success: the rights were checked again.", &counts))
+            .map_err(Problem::from);
         io.complete(conn, response);
     }
 

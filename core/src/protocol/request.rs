@@ -23,6 +23,7 @@ use crate::base::name::has_escape;
 use crate::base::time::Time;
 use crate::broker::Broker;
 use crate::broker::bus::interface::Subscribe;
+use crate::broker::bus::outcomes::RecheckError;
 use crate::codec::handshake;
 use crate::codec::handshake::Upgrade;
 use crate::codec::http::{FieldName, Fields, Query, RequestHead, ascii};
@@ -211,6 +212,18 @@ pub(super) fn require_manager(grant: &Grant, what: &str) -> Result<(), Problem> 
 pub(super) fn needs_upgrade() -> Problem {
     let detail = "A node runs an older version that does not support this. Retry after all of them have been upgraded.";
     Problem::unavailable(detail, RETRY_AFTER)
+}
+
+impl From<RecheckError> for Problem {
+    fn from(error: RecheckError) -> Self {
+        match error {
+            RecheckError::TooMany => Problem::unavailable("Too many rechecks are running. Retry later.", RETRY_AFTER),
+            RecheckError::Unconfirmed => Problem::new(
+                StatusCode::GATEWAY_TIMEOUT,
+                "Not all nodes have confirmed the recheck. It is safe to repeat.",
+            ),
+        }
+    }
 }
 
 /// The error for a refused publish. `group-full` names the group: that of the task, or else that of the publisher's user.

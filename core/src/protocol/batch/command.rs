@@ -15,7 +15,6 @@ use crate::broker::bus::interface::{Notification, Tag};
 use crate::model::name::ChannelRef;
 use crate::model::storage::{StorageRequest, StorageResponse};
 use crate::protocol::io::Io;
-use crate::protocol::rechecks;
 use crate::protocol::request::{check_escapes, needs_upgrade};
 
 /// A command that waits for the broker.
@@ -65,7 +64,7 @@ impl Running {
         notification: Notification,
     ) -> Option<Result<u64, Problem>> {
         Some(match (&mut *self, notification) {
-            (_, Notification::Rechecked(result)) => result.map(|_| 0).map_err(rechecks::problem),
+            (_, Notification::Rechecked(result)) => result.map(|_| 0).map_err(Problem::from),
             (_, Notification::Storage(StorageResponse::Failed(error))) => Err(Problem::storage(error)),
             (Running::Cancel { deleted, .. }, Notification::Storage(StorageResponse::Written(written))) => {
                 if let Written::Cancelled(count, _) | Written::Count(count) = written {

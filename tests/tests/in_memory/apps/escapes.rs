@@ -116,6 +116,7 @@ fn a_user_gets_only_the_group_of_their_own_id() {
 /// Uses an id with and without an escape in every place that takes one. Only a channel's name needs the setting.
 fn assert_only_escapes_are_refused(app: &mut App) {
     let reason = "escapes = true";
+    app.manage("POST", "/channels/jobs:a/messages", "x");
     for (id, is_refused) in [("a!3Ab", true), ("ab", false)] {
         for (method, target, text) in [
             ("PUT", "/channels/other:ID", r#"{"pattern":"pub-sub"}"#),
