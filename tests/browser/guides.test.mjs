@@ -318,8 +318,8 @@ import auction`);
     await reader.follow('testing', async (guide) => {
       await guide.save('test_answers.py');
       assert.match(await reader.run('pytest'), /3 passed/);
-      // tests/interop/test_outbox.py runs this sample, because it has PostgreSQL.
-      await guide.next(/def forward_outbox/);
+      // tests/interop/test_outbox_packages.py runs this sample, because it has PostgreSQL.
+      await guide.save('test_orders.py');
       // This is the alternative for Node.js. tests/interop/test_npm_package.py runs it, because it has Jest.
       await guide.next(/beforeAll/);
     });
