@@ -23,6 +23,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("NotOwner", &["403 The token is neither the channel's own token nor the API token."]),
     ("NoChannel", &["404 The channel does not exist.", "no-channel"]),
     ("NoHook", &["404 The webhook does not exist, or `WRS_HOOKS` is not enabled."]),
+    ("NoOutbox", &["404 This node has no outbox."]),
     ("WrongType", &["415 Use `application/json`, `text/plain` or `application/x-www-form-urlencoded`, or no `Content-Type`."]),
     ("MessageSize", &["413 A message exceeds `WRS_MAX_MESSAGE_SIZE`, or the namespace's `maxMessageSize` for users.", "too-large"]),
     ("CreationRate", &["429 This IP address has exceeded the channel creation rate limit."]),
