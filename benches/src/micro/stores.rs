@@ -110,7 +110,7 @@ fn reply(call: &Call, last: &mut i64) -> Reply {
         }
         // The probe finds an unknown process without a memory limit.
         Some(b"EVAL") => {
-            Reply::Array(std::iter::once(text("replication id")).chain([0; 4].map(Reply::Integer)).collect())
+            Reply::Array(std::iter::once(text("replication id")).chain([0; 5].map(Reply::Integer)).collect())
         }
         Some(b"HSCAN") => Reply::Array(vec![text("0"), Reply::Array(Vec::new())]),
         Some(b"CLUSTER") => Reply::Error("ERR This instance has cluster support disabled".to_owned()),
