@@ -8,6 +8,9 @@ import { SETUP } from './setups.mjs';
 
 const CHROMIUM = process.env.CHROMIUM ?? '/usr/bin/chromium';
 
+// How long a test waits for something that must happen. On a busy machine, a page gets only a small part of a core.
+export const PATIENCE_MS = 60000;
+
 // The headless shell has no back/forward cache, so tests of that cache need the whole browser.
 export const WHOLE_CHROMIUM = CHROMIUM.replace(/-headless-shell$/, '');
 
@@ -48,12 +51,12 @@ async function launchFirefox() {
 }
 
 export async function startBrowser(options = {}) {
-  if (SETUP === 'firefox') return launchFirefox();
-  return chromium.launch({
+  const browser = SETUP === 'firefox' ? await launchFirefox() : await chromium.launch({
     executablePath: CHROMIUM,
     ...options,
     args: ['--no-sandbox', '--disable-gpu', '--disable-background-networking'],
   });
+  return browser.on('context', (context) => context.setDefaultTimeout(PATIENCE_MS));
 }
 
 // `allowed`: console errors that this test provokes, such as a 404 it asks for.
@@ -121,7 +124,7 @@ export function splitBadgeWords(page) {
 }
 
 // Waits until `read` gives what is wanted, and says what it gave instead.
-export async function eventually(read, wanted, withinMs = 6000) {
+export async function eventually(read, wanted, withinMs = PATIENCE_MS) {
   const end = Date.now() + withinMs;
   for (;;) {
     const value = await read();

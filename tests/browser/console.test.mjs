@@ -5,7 +5,7 @@ import { createHmac } from 'node:crypto';
 import { once } from 'node:events';
 import { createServer } from 'node:http';
 import { after, before, describe, test } from 'node:test';
-import { eventually as within, noSidewaysScroll, splitBadgeWords, startBrowser, visit, withoutChromium } from './browser.mjs';
+import { eventually, noSidewaysScroll, splitBadgeWords, startBrowser, visit, withoutChromium } from './browser.mjs';
 import { startNode } from './node_of_wrs.mjs';
 import { SETUP } from './setups.mjs';
 
@@ -29,8 +29,6 @@ const SETTINGS = {
 };
 
 const LINKS = ['#/channel?id=room:x%2F..%2F..%2Fbackup', '#/pusher-channel?app=3&name=..'];
-
-const eventually = (read, wanted) => within(read, wanted, 30000);
 
 function jwt(sub) {
   const iat = Math.floor(Date.now() / 1000);

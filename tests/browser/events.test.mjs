@@ -60,7 +60,7 @@ describe('EventSource', { skip: withoutChromium }, () => {
     for (const text of TEXTS) await post(channel, text);
     const { page, leave } = await visit(browser, cutter.origin, '/client');
     await listen(page, channel, '&since=all&format=plain');
-    await eventually(() => page.evaluate(() => globalThis.got), TEXTS, 20000);
+    await eventually(() => page.evaluate(() => globalThis.got), TEXTS);
     await leave();
   });
 

@@ -66,21 +66,34 @@ async function run(commands) {
 
 // Waits for a pattern in the output of a shell, and returns the match.
 function printedBy({ heard }, pattern) {
-  return eventually(() => pattern.test(heard.out), true, 20000)
+  return eventually(() => pattern.test(heard.out), true)
     .then(() => pattern.exec(heard.out), () => assert.fail(`no ${pattern} in ${heard.out}${heard.err}`));
+}
+
+let browser;
+before(async () => { if (!withoutChromium) browser = await startBrowser(); });
+after(() => browser?.close());
+
+// Each page has a context of its own.
+async function openPage(t) {
+  const page = await browser.newPage();
+  t.after(() => page.close());
+  return page;
 }
 
 // Runs a script as in the developer console of the server's API reference, and waits until it has logged these lines in any order.
 // Returns a function that waits for further lines.
 async function expectInBrowser(t, origin, script, lines) {
-  const browser = await startBrowser();
-  t.after(() => browser.close());
-  const page = await browser.newPage();
-  const logged = new Set();
-  page.on('console', (message) => logged.add(message.text()));
+  const page = await openPage(t);
+  const logged = [];
+  page.on('console', (message) => logged.push(message.text()));
+  page.on('pageerror', (error) => logged.push(error.stack));
+  // The script needs only the page's origin and policy. Swagger UI would block it for several CPU-seconds, and pages.test.mjs covers that.
+  await page.route('**/swagger-ui-bundle.js', (route) => route.fulfill({ contentType: 'text/javascript', body: 'SwaggerUIBundle = Object.assign(() => {}, { presets: {} });' }));
   await page.goto(`${origin}/docs`);
   await page.evaluate(`(async () => { ${script.replaceAll('127.0.0.1:8080', new URL(origin).host)} })()`);
-  const expectLines = (wanted) => eventually(() => wanted.filter((line) => logged.has(line)), wanted, 20000);
+  const expectLines = (wanted) => eventually(() => wanted.every((line) => logged.includes(line)), true)
+    .catch(() => assert.fail(`expected ${JSON.stringify(wanted)}, but the page has logged ${JSON.stringify(logged)}`));
   await expectLines(lines);
   return expectLines;
 }
@@ -108,14 +121,12 @@ describe('examples', () => {
   test('the README starts with the test client, whose clients all receive a message', { skip: withoutChromium }, async (t) => {
     const text = section('README.md', 'Connect two clients');
     const [create, send] = [...text.matchAll(/select \*(.+?)\*/gi)].map(([, name]) => ({ name, exact: true }));
-    const browser = await startBrowser();
-    t.after(() => browser.close());
-    const page = await browser.newPage();
+    const page = await openPage(t);
     await page.goto(/<(.+?)>/.exec(text)[1].replace('http://127.0.0.1:8080', node.origin));
     await page.getByRole('button', create).click();
-    await eventually(() => page.locator('.card[data-state=open]').count(), 3, 20000);
+    await eventually(() => page.locator('.card[data-state=open]').count(), 3);
     await page.getByRole('button', send).first().click();
-    await eventually(() => page.locator('#spread .count').allTextContents(), ['1', '1', '1'], 20000);
+    await eventually(() => page.locator('#spread .count').allTextContents(), ['1', '1', '1']);
   });
 
   test('the README leads to a chat, and to a job that shows its progress and stops, as printed', { skip: withoutChromium }, async (t) => {
@@ -154,9 +165,7 @@ describe('examples', () => {
     await expectInBrowser(t, `http://127.0.0.1:${port}`, text.replace('JWT', token), ['hello from a WebSocket']);
 
     // The server prints this address when it starts.
-    const browser = await startBrowser();
-    t.after(() => browser.close());
-    const page = await browser.newPage();
+    const page = await openPage(t);
     await page.goto(`http://127.0.0.1:${port}/client#id=room:lobby`);
     await page.getByLabel('JWT or channel token').fill(token);
     await page.keyboard.press('Enter');
@@ -164,31 +173,29 @@ describe('examples', () => {
     assert.deepEqual([await page.textContent('#channel-id'), await page.textContent('#channel-token')], ['room:lobby', 'bob']);
   });
 
-  test('the news ticker goes on when its node is killed', { skip: withoutChromium }, async () => {
+  test('the news ticker goes on when its node is killed', { skip: withoutChromium }, async (t) => {
     const [{ text }] = snippets('examples/README.md', 'A news ticker that survives a node failure');
     const ticker = shell(text, { TICKER_PORT: String(await freePortsAt(TICKER_OFFSETS)) });
-    const browser = await startBrowser();
     try {
-      await eventually(() => ticker.heard.err || ticker.heard.out.includes('Then publish again'), true, 40000);
+      await eventually(() => ticker.heard.err || ticker.heard.out.includes('Then publish again'), true);
       const [, address] = /(file:\S+)/.exec(ticker.heard.out);
       const [, send] = /(curl .*)/.exec(ticker.heard.out);
       const [, kill] = /(kill -9 \d+)/.exec(ticker.heard.out);
       const news = async (words) => assert.match(await run(send.replace('It works', words)), /the message was sent/);
-      const page = await browser.newPage();
+      const page = await openPage(t);
       await page.goto(address);
       const shown = () => page.locator('#news li').allTextContents();
-      await eventually(() => page.textContent('#state'), 'Live', 20000);
+      await eventually(() => page.textContent('#state'), 'Live');
       await news('It works');
       await news('<b>Text stays text</b>');
       await eventually(shown, ['<b>Text stays text</b>', 'It works']);
       await run(kill);
-      await eventually(() => page.textContent('#state'), 'Live again, no headlines missed', 20000);
+      await eventually(() => page.textContent('#state'), 'Live again, no headlines missed');
       await news('Still here');
       await eventually(shown, ['Still here', '<b>Text stays text</b>', 'It works']);
       await page.reload();
-      await eventually(shown, ['Still here', '<b>Text stays text</b>', 'It works'], 20000);
+      await eventually(shown, ['Still here', '<b>Text stays text</b>', 'It works']);
     } finally {
-      await browser.close();
       await ticker.stop();
     }
   });
@@ -197,9 +204,7 @@ describe('examples', () => {
     const [{ text }] = snippets('docs/subscribe.md', 'Resume a WebSocket');
     const { id, token } = await node.create('pub-sub', { history: true });
     const publish = (body) => fetch(`${node.origin}/channels/${id}/messages?token=${token}`, { method: 'POST', body });
-    const browser = await startBrowser();
-    t.after(() => browser.close());
-    const page = await browser.newPage();
+    const page = await openPage(t);
     const logged = [];
     page.on('console', (message) => logged.push(message.text()));
     await page.goto(`${node.origin}/wrs.js`);
@@ -210,7 +215,7 @@ describe('examples', () => {
     await eventually(() => logged.at(-1), 'before');
     await page.evaluate('socket.close()');
     await publish('while\naway');
-    await eventually(() => logged.slice(logged.indexOf('before')), ['before', 'while\naway'], 20000);
+    await eventually(() => logged.slice(logged.indexOf('before')), ['before', 'while\naway']);
   });
 
   test('the requests of the guide work as they stand and answer as it says', async (t) => {

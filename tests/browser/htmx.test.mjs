@@ -22,7 +22,6 @@ const VERSIONS = {
     events: { Open: 'htmx:sse:after:connection', Error: 'htmx:error' },
   },
 };
-const WITHIN_MS = 30000;
 
 for (const [version, { example, scripts, events }] of Object.entries(VERSIONS)) {
   describe(`htmx ${version}`, { skip: withoutChromium }, () => {
@@ -53,7 +52,7 @@ for (const [version, { example, scripts, events }] of Object.entries(VERSIONS)) 
     const open = async (host, state) => {
       const page = await browser.newPage();
       await page.goto(`http://${host}:${site.address().port}/`);
-      await eventually(() => page.evaluate(() => globalThis.states[0]), state, WITHIN_MS);
+      await eventually(() => page.evaluate(() => globalThis.states[0]), state);
       return page;
     };
 
@@ -63,7 +62,7 @@ for (const [version, { example, scripts, events }] of Object.entries(VERSIONS)) 
         const response = await fetch(`${node.origin}/channels/${channel.id}/messages?token=${channel.token}`, { method: 'POST', body });
         assert.equal(response.status, 200);
       }
-      await eventually(() => page.locator('li').allTextContents(), ['one', 'from\nWindows', 'from\nnowhere'], WITHIN_MS);
+      await eventually(() => page.locator('li').allTextContents(), ['one', 'from\nWindows', 'from\nnowhere']);
       await page.close();
     });
 

@@ -93,6 +93,13 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
     }
   }, [node.origin, urls, options]);
 
+  // Without timers, the client can only act at once. Unlike a time limit, this shows on any machine that it has not waited.
+  const dropTimers = (page) => page.evaluate(() => {
+    const { setTimeout } = globalThis;
+    globalThis.setTimeout = (run, ms, ...rest) => (ms > 0 ? 0 : setTimeout(run, ms, ...rest));
+    globalThis.restoreTimers = () => { globalThis.setTimeout = setTimeout; };
+  });
+
   const way = (page) => page.evaluate(() => Number(localStorage.getItem('wrs.way')?.split(' ')[0] ?? -1));
 
   test('is small, and is asked for again without being sent again', async () => {
@@ -150,15 +157,14 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
     const gate = await gateTo(node, { socket: 'hang', events: 'hold' });
     const url = addressOf(gate.origin, channel);
     const { page, context, heard, told } = await visit(url);
-    await eventually(told, ['open'], 12000);
+    await eventually(told, ['open']);
     assert.equal(await way(page), 2);
     await post(node, channel, 'one');
     await eventually(heard, ['one']);
-    const start = Date.now();
     await page.reload();
+    await dropTimers(page);
     await join(page, url, {});
     await eventually(told, ['open']);
-    assert.ok(Date.now() - start < 2000, 'nothing was waited for');
     // The WebSocket is tried beside it, and takes over without a word.
     gate.blocked = {};
     await page.reload();
@@ -218,18 +224,17 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
     const gate = await gateTo(node);
     const { page, context, heard, told, send } = await visit(addressOf(gate.origin, channel));
     await eventually(told, ['open']);
-    // Every wait takes as long as it may.
-    await page.evaluate(() => { Math.random = () => 0.99; });
+    await dropTimers(page);
     await context.setOffline(true);
     gate.isDown = true;
     gate.cut();
     await eventually(() => page.evaluate(() => globalThis.channel.readyState), 0);
     await send('written offline');
     await post(node, channel, 'meanwhile');
-    await pause(4000);
     gate.isDown = false;
     await context.setOffline(false);
-    await eventually(heard, ['meanwhile', 'written offline'], 1500);
+    await eventually(heard, ['meanwhile', 'written offline']);
+    await page.evaluate('restoreTimers()');
     const devtools = await context.newCDPSession(page);
     await devtools.send('Page.setWebLifecycleState', { state: 'frozen' });
     gate.cut();
@@ -245,7 +250,8 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
       Date.now = () => now() + 60000;
       document.dispatchEvent(new Event('visibilitychange'));
     });
-    await eventually(heard, ['meanwhile', 'written offline', 'while frozen', 'into the void']);
+    // The client's own timer would notice the silence after 40 seconds at the earliest.
+    await eventually(heard, ['meanwhile', 'written offline', 'while frozen', 'into the void'], 35000);
     await context.close();
   });
 
@@ -289,7 +295,7 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
       await post(quiet, channel, 'missed');
       // An event stream has its own interval of 25 seconds.
       await context.clock.fastForward(only === 'socket' ? 910000 : 48000);
-      await eventually(heard, ['missed', 'missed'], 30000);
+      await eventually(heard, ['missed', 'missed']);
       await context.close();
     });
   }
@@ -553,7 +559,7 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
       const { address } = known.find((one) => one.id === id);
       // Until the others have noticed who is gone, nobody joins.
       const ask = () => fetch(`${newcomer.origin}/cluster/join/${address}`, { method: 'POST' });
-      await eventually(async () => (await ask()).status, 200, 20000);
+      await eventually(async () => (await ask()).status, 200);
     };
     for (const other of cluster.slice(1)) await enter(other, cluster[0]);
     // The addresses stay when a node is followed by another.
@@ -581,11 +587,11 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
       door.node = newcomer;
       // One may die at a time: the others have to have noticed, and share what it had.
       const all = (await Promise.all(cluster.map(about))).map(({ id }) => id).sort();
-      await eventually(live, all, 20000);
-      await eventually(async () => (await fetch(`${cluster[0].origin}/cluster/${dead}`, { method: 'DELETE' })).ok, true, 20000);
+      await eventually(live, all);
+      await eventually(async () => (await fetch(`${cluster[0].origin}/cluster/${dead}`, { method: 'DELETE' })).ok, true);
     } while (Date.now() < end);
     const sent = await page.evaluate(() => { clearInterval(globalThis.sending); return globalThis.sent; });
-    await eventually(async () => (await heard()).length >= sent, true, 30000);
+    await eventually(async () => (await heard()).length >= sent, true);
     assert.deepEqual(await heard(), Array.from({ length: sent }, (_, n) => `own ${n}`));
     assert.deepEqual((await told()).filter((word) => word !== 'open'), []);
     console.log(`${killed} nodes killed, ${sent} sent`);
@@ -618,7 +624,7 @@ describe('the JavaScript client', { skip: withoutChromium }, () => {
       }
       gate.losesReceipts = 0;
       const sent = await page.evaluate(() => { clearInterval(globalThis.sending); return globalThis.sent; });
-      await eventually(async () => (await heard()).length >= sent + posted, true, 60000);
+      await eventually(async () => (await heard()).length >= sent + posted, true);
       await pause(500);
       const all = await heard();
       for (const [who, count] of [['own', sent], ['other', posted]]) {

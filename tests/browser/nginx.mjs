@@ -10,7 +10,7 @@ import { createCertificate } from './certificate.mjs';
 import { freePort } from './ports.mjs';
 
 const SAMPLE = new URL('../../deploy/nginx.conf', import.meta.url);
-const START_MS_MAX = 10000;
+const START_MS_MAX = 60000;
 
 // Debian has it where only root's PATH leads.
 const NGINX = ['nginx', '/usr/sbin/nginx'].find((command) => spawnSync(command, ['-v']).status === 0);

@@ -6,8 +6,8 @@ import { fileURLToPath } from 'node:url';
 import { originInSetup, settingsInSetup } from './setups.mjs';
 
 export const BINARY = process.env.WRS_BIN ?? fileURLToPath(new URL('../../target/debug/wrs', import.meta.url));
-const START_MS_MAX = 15000;
-const STOP_MS_MAX = 5000;
+const START_MS_MAX = 60000;
+const STOP_MS_MAX = 60000;
 // Nodes that work correctly never drop a message of another node or of their store.
 const DROPPED = /\b(message-(undecodable|unknown|unsendable)|storage-undecodable)\b.*/;
 

@@ -25,7 +25,7 @@ describe('pages', { skip: withoutChromium }, () => {
     }, [`${node.origin.replace('http', 'ws')}/channels/${id}/connect`, `wrs.token.${token}`]);
     await eventually(() => count('count-channels'), channels + 1);
     await eventually(() => count('count-clients'), clients + 1);
-    await eventually(async () => await count('rate-in') > 4 && await count('rate-out') > 4, true, 10000);
+    await eventually(async () => await count('rate-in') > 4 && await count('rate-out') > 4, true);
     await leave();
   });
 
@@ -63,7 +63,7 @@ describe('pages', { skip: withoutChromium }, () => {
       assert.ok(links.includes('this node') && links.some((text) => text.startsWith('up')), links.join());
       assert.match(await page.textContent('#cluster-words'), /^2 nodes, 2 live/);
       await two.stop();
-      await eventually(async () => (await states()).length, 1, 10000);
+      await eventually(async () => (await states()).length, 1);
       await leave();
     } finally {
       await two.stop();
@@ -82,7 +82,7 @@ describe('pages', { skip: withoutChromium }, () => {
       const look = () => page.evaluate(() => getComputedStyle(document.getElementById('count-channels')).opacity);
       const fresh = await look();
       await brief.stop();
-      await eventually(() => page.getAttribute('#pulse', 'class'), 'pulse off', 10000);
+      await eventually(() => page.getAttribute('#pulse', 'class'), 'pulse off');
       assert.match(await page.textContent('#fresh'), /not responding.* Last updated at \d/);
       assert.notEqual(await look(), fresh);
       await leave();

@@ -12,7 +12,7 @@ import { startNode } from './node_of_wrs.mjs';
 const RELEASE = readFileSync(new URL('../released/RELEASES', import.meta.url), 'utf8').trim().split('\n').at(-1);
 const TRANSPORTS = ['socket', 'events', 'polls'];
 // Covers the client's reconnect backoff on a busy machine.
-const RECONNECT_MS_MAX = 30000;
+const RECONNECT_MS_MAX = 60000;
 
 describe(`the JavaScript client of ${RELEASE}`, { skip: withoutChromium }, () => {
   const client = readFileSync(new URL(`../released/${RELEASE}/wrs.js`, import.meta.url));

@@ -5,7 +5,7 @@ import { createHmac } from 'node:crypto';
 import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import { createServer } from 'node:http';
-import { eventually } from './browser.mjs';
+import { PATIENCE_MS, eventually } from './browser.mjs';
 import { startNode } from './node_of_wrs.mjs';
 import { freePort } from './ports.mjs';
 
@@ -33,7 +33,7 @@ export const SETTINGS = {
 };
 
 // The longest wait for a condition. It covers a leader election and the client's backoff on a busy machine.
-export const PATIENCE_MS = 60000;
+export { PATIENCE_MS };
 
 export function sign(sub, { seconds = 3600, ...claims } = {}) {
   const iat = Math.floor(Date.now() / 1000);

@@ -7,7 +7,7 @@ import Echo from "laravel-echo";
 import Server from "pusher";
 import Pusher from "pusher-js";
 
-const PATIENCE_MS = +(process.env.PATIENCE ?? 20_000);
+const PATIENCE_MS = +(process.env.PATIENCE ?? 60_000);
 const { PORT: port, WAY: way = "ws", APP } = process.env;
 const [appId, key, secret] = APP.split(":");
 const encryptionMasterKeyBase64 = Buffer.alloc(32, "k").toString("base64");

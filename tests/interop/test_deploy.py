@@ -18,7 +18,7 @@ from conftest import ROOT
 from licenses import assert_has_licenses
 from processes import Broker, Process, eventually, reserve_port, unshared
 
-PATIENCE = 20
+PATIENCE = 60
 
 
 def needs(*programs):

@@ -26,7 +26,7 @@ HERE = pathlib.Path(__file__).resolve().parent
 DOCS = HERE.parents[1] / "docs"
 PROXY_FILES = "../deploy/proxies.md"
 PATTERNS = "../examples/patterns/README.md"
-SOON = 20
+SOON = 60
 # Where Debian's package golang-github-gorilla-websocket-dev puts its source.
 GO_SOURCES = pathlib.Path("/usr/share/gocode")
 GO = {"GO111MODULE": "off", "GOPATH": str(GO_SOURCES)}

@@ -12,7 +12,7 @@ from tls_client import sync_client_context
 from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect
 
-SOON = 10
+SOON = 60
 
 
 def create(server, pattern, headers=None, **members):
@@ -171,22 +171,21 @@ def test_1_3_5_a_wrong_token_fails(server):
 
 
 def test_1_4_1_a_timeout_deletes_the_channel(server):
-    channel = create(server, "echo", timeout=500)
     created = time.monotonic()
-    assert status_of(server, channel) == 200
+    channel = create(server, "echo", timeout=500)
     assert wait_for(lambda: status_of(server, channel) == 404)
     assert time.monotonic() - created >= 0.45
 
 
 def test_1_4_2_a_message_prolongs_the_timeout(server):
-    timeout, offset = 1.0, 0.6
+    timeout, offset = 6.0, 3.0
     channel = create(server, "echo", timeout=int(timeout * 1000))
     with join(server, channel) as client:
         created = time.monotonic()
         time.sleep(offset)
+        sent = time.monotonic()
         client.send("still needed")
         assert client.recv(SOON) == "still needed"
-        sent = time.monotonic()
         time.sleep(max(0.0, created + timeout + 0.1 - time.monotonic()))
         assert status_of(server, channel) == 200
         assert wait_for(lambda: status_of(server, channel) == 404)

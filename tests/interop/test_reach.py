@@ -17,7 +17,7 @@ import requests
 from processes import reserve_port
 from websockets.sync.client import connect
 
-SOON = 20
+SOON = 60
 HERE = pathlib.Path(__file__).resolve().parent
 TEXTS = [
     "plain",

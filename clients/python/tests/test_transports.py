@@ -178,7 +178,7 @@ def test_a_slow_reader_gets_the_messages_from_before_a_truncation(peer: Peer) ->
             connection.sendall(chunk('"data":"a\u2028b"}\n'.encode()))
             connection.close()
             await asyncio.sleep(0.05)
-            assert (await asyncio.wait_for(anext(events), 10)).data == "a\u2028b"
+            assert (await asyncio.wait_for(anext(events), PATIENCE)).data == "a\u2028b"
             await events.aclose()
 
     asyncio.run(main())
