@@ -13,13 +13,14 @@ const MUTANTS = {
   'no-version-check': 9, 'no-claim': 2, 'no-dropped-check': 49, 'no-user-check': 3,
   'no-deadline': 13, 'no-rebuild': 0, 'no-save-retry': 35, 'no-replacement': 22, 'no-reduction': 5, 'no-watchdog': 8,
 };
+const SEEDS = process.env.WRS_TEST_NIGHTLY ? '0..12' : '0..4';
 const SEEDS_PER_MUTANT = 200;
 // A chat never loaded again if its user changed before the view of the previous user's channel had lost its data.
 const REGRESSION_SEEDS = ['713', '971'];
 
 const run = (seeds) => promisify(execFile)(process.execPath, [MAIN, ...seeds], { timeout: RUN_MS_MAX }).catch(({ stdout, message }) => assert.fail(stdout + message));
 
-test('conversations keep their invariants under faults', () => run(['0..12', ...REGRESSION_SEEDS]));
+test('conversations keep their invariants under faults', () => run([SEEDS, ...REGRESSION_SEEDS]));
 
 test('each mutant breaks an invariant', { skip: !process.env.WRS_TEST_NIGHTLY && 'WRS_TEST_NIGHTLY is not set' }, () =>
   run(Object.entries(MUTANTS).map(([name, seed]) => `${name}=${seed}..${seed + SEEDS_PER_MUTANT}`)));

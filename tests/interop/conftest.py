@@ -43,9 +43,9 @@ def binary():
     return str(target / "debug" / "wrs")
 
 
-@pytest.fixture(scope="module", params=["smol", "glommio"])
+@pytest.fixture(scope="module", params=["smol", pytest.param("glommio", marks=pytest.mark.nightly)])
 def each_binary(request, binary):
-    """Both servers."""
+    """Both servers at night, and otherwise only smol."""
     path = binary if request.param == "smol" else os.environ.get("WRS_BIN_GLOMMIO")
     return path or pytest.skip("WRS_BIN_GLOMMIO is not set")
 

@@ -113,7 +113,7 @@ def stack() -> Iterator[ExitStack]:
         yield stack
 
 
-@pytest.fixture(params=["WRS_BIN_SMOL", "WRS_BIN_GLOMMIO"])
+@pytest.fixture(params=["WRS_BIN_SMOL", pytest.param("WRS_BIN_GLOMMIO", marks=pytest.mark.nightly)])
 def wrs(request: pytest.FixtureRequest) -> str:
     if request.param not in os.environ:
         pytest.skip(f"{request.param} is not set")

@@ -11,7 +11,7 @@ from durable_node import DurableNode
 from processes import ROOT, Process
 
 
-@pytest.mark.parametrize("commit", ["ecce06d", "cf99715", "c5acb61"])
+@pytest.mark.parametrize("commit", [*(pytest.param(older, marks=pytest.mark.nightly) for older in ("ecce06d", "cf99715")), "c5acb61"])
 def test_a_worker_accepts_a_released_signature_and_released_ids_find_their_results(
     stack: ExitStack, binary: str, tmp_path: pathlib.Path, commit: str
 ) -> None:

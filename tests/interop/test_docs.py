@@ -122,8 +122,7 @@ def prepare(folder, language, port, token):
     example = example.replace("127.0.0.1:8080", f"127.0.0.1:{port}").replace("TOKEN", token)
     (folder / file).write_text(example, encoding="utf-8")
     if build:
-        environment = os.environ | GO | {"GOCACHE": str(folder / "cache")}
-        subprocess.run(build, cwd=folder, env=environment, check=True)
+        subprocess.run(build, cwd=folder, env=os.environ | GO, check=True)
     return command
 
 

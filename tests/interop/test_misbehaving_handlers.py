@@ -286,7 +286,13 @@ def the_lease_of_the_queue_applies(trial: Trial) -> None:
     assert time.monotonic() < deadline
 
 
-CASES += [pytest.param(Cell(row, event), kind, id=f"{name}-{event.value}-{kind}") for name, row in TABLE.items() for event in Event for kind in WORKERS]
+# Each cell starts a worker. Without WRS_TEST_NIGHTLY, only the handlers that hang meet every event, and the others a cancel.
+CASES += [
+    pytest.param(Cell(row, event), kind, id=f"{name}-{event.value}-{kind}", marks=[] if row.data == "hang" or event is Event.CANCEL else [pytest.mark.nightly])
+    for name, row in TABLE.items()
+    for event in Event
+    for kind in WORKERS
+]
 
 
 @pytest.fixture(scope="module")

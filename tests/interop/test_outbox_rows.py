@@ -27,7 +27,7 @@ from wrs_client import outbox_row
 # More than a forwarder reads at once.
 WAITING_ROWS = 100_000 if IS_NIGHTLY else 2500
 HOUR_MS = 3_600_000
-EVERYWHERE = pytest.mark.parametrize("deployment", ["node", "cluster", "relays", "glommio"], indirect=True)
+EVERYWHERE = pytest.mark.parametrize("deployment", ["node", "cluster", "relays", pytest.param("glommio", marks=pytest.mark.nightly)], indirect=True)
 WITH_QUEUES = pytest.mark.parametrize("deployment", ["node", "cluster"], indirect=True)
 
 

@@ -30,6 +30,14 @@ PROGRAMS = {"python": "python3?|pip3?|pipx|uvx?|pytest|twine", "node": "node|npm
 PATH = re.compile(r"[\w.-]+(?:/[\w.-]+)+")
 
 
+def read_script(path: str) -> str | None:
+    """The path can also be that of a built server, which is too large to read."""
+    if not (ROOT / path).is_file():
+        return None
+    with (ROOT / path).open(errors="replace") as file:
+        return "#!" + file.read() if file.read(2) == "#!" else None
+
+
 @functools.cache
 def toolchains_used(commands: str) -> frozenset[str]:
     """Includes those of the repository's scripts that the commands name. Any mention outside a comment counts as a use."""
@@ -41,7 +49,7 @@ def toolchains_used(commands: str) -> frozenset[str]:
         used |= {name for name, programs in PROGRAMS.items() if re.search(rf"(?<![\w./-])({programs})(?![\w./=-])", code)}
         for path in set(PATH.findall(code)) - seen:
             seen.add(path)
-            if (ROOT / path).is_file() and (script := (ROOT / path).read_text(errors="replace")).startswith("#!"):
+            if script := read_script(path):
                 interpreter = script.partition("\n")[0]
                 texts.append(script if interpreter.endswith("sh") else interpreter)
     return frozenset(used)
