@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [advisories, all_integration, all_browser, all_interop, simulations, new_seeds, mutants, idle, slow_links, other_browsers, page_setups, fuzzing, runtimes, manifests, wagtail, orms]
+        step: [advisories, all_integration, all_browser, all_interop, upgrades, simulations, new_seeds, mutants, idle, slow_links, other_browsers, page_setups, fuzzing, runtimes, manifests, wagtail, orms]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:

@@ -37,7 +37,10 @@ def unshared(*options: str) -> list[str]:
 
 
 def released(script: str) -> str:
-    """Runs `build-released` or `extract-released`, and returns the path of the last release's server or source."""
+    """Runs `build-released` or `extract-released`, and returns the path of the last release's server or source.
+
+    The build takes minutes and replaces the current server meanwhile, so a test that needs it has the marker `nightly`.
+    """
     done = subprocess.run([ROOT / "scripts" / script], stdout=subprocess.PIPE, text=True, check=False)
     if done.returncode == 3:
         pytest.skip("This clone does not have the released commit.")

@@ -60,12 +60,13 @@ def test_the_guarantees_reach_the_application(stack: ExitStack, binary: str) -> 
     assert [name for name in operations + faults + outcomes if not counts[name]] == []
 
 
-def test_each_side_keeps_the_guarantees_with_the_released_other_side(stack: ExitStack, binary: str) -> None:
-    pairs = [
-        ["--clients", f"{released('extract-released')}/clients", "--server", binary],
-        ["--server", released("build-released"), *BACKLOG_SEEDS],
-    ]
-    require_passed(run_drivers(stack, [pair + RELEASED_SEEDS for pair in pairs]))
+def test_the_released_clients_keep_the_guarantees(stack: ExitStack, binary: str) -> None:
+    require_passed(run_drivers(stack, [["--clients", f"{released('extract-released')}/clients", "--server", binary, *RELEASED_SEEDS]]))
+
+
+@pytest.mark.nightly
+def test_the_clients_keep_the_guarantees_with_the_released_server(stack: ExitStack) -> None:
+    require_passed(run_drivers(stack, [["--server", released("build-released"), *BACKLOG_SEEDS, *RELEASED_SEEDS]]))
 
 
 @pytest.mark.nightly

@@ -97,7 +97,7 @@ def test_a_refused_result_is_omitted_and_the_others_are_stored(trial: Trial) -> 
 
 
 @pytest.mark.parametrize("kind", ["threads", "node"])
-@pytest.mark.parametrize("node", ["current", "released"], indirect=True)
+@pytest.mark.parametrize("node", ["current", pytest.param("released", marks=pytest.mark.nightly)], indirect=True)
 def test_a_released_server_or_a_queue_without_keep_causes_one_warning(trial: Trial, caplog: pytest.LogCaptureFixture) -> None:
     relay = trial.stack.enter_context(Relay(trial.node.url, API_TOKEN))
     cursor = str(relay.publish(trial.queue, "return set", traceparent=TRACE["traceparent"], tracestate=TRACE["tracestate"]).cursor)
@@ -108,7 +108,7 @@ def test_a_released_server_or_a_queue_without_keep_causes_one_warning(trial: Tri
     assert (relay.task(trial.queue, cursor), caplog.messages) == (None, [])
 
 
-@pytest.mark.parametrize("node", ["current", "released"], indirect=True)
+@pytest.mark.parametrize("node", ["current", pytest.param("released", marks=pytest.mark.nightly)], indirect=True)
 def test_node_js_publishes_a_trace_to_current_and_released_servers_without_warnings(stack: ExitStack, node: DurableNode) -> None:
     script = f"""
         import {{ Relay }} from '{ROOT}/clients/js/backend/index.js';

@@ -11,6 +11,7 @@ from contextlib import ExitStack
 from functools import partial
 
 import httpx
+import pytest
 from feed_readers import Endpoint, Reader, start_programs
 from processes import PATIENCE, ROOT, Broker, eventually, released
 from shared_relays import API_TOKEN, Relay, cli
@@ -190,6 +191,7 @@ def test_a_failover_and_a_moved_slot_of_a_cluster_repeat_only_what_was_in_flight
     check_only_messages_in_flight_repeat(application, binary, [first, second, replica], [partial(promote, replica), move_slots])
 
 
+@pytest.mark.nightly
 def test_released_relays_run_beside_new_ones_through_a_failover(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
     primary, replica = start_with_replica(stack, tmp_path)
     programs = [binary, released("build-released")]
@@ -214,6 +216,7 @@ def test_released_relays_run_beside_new_ones_through_a_failover(stack: ExitStack
     assert not [line for line in new.lines + old.lines if "malformed" in line or "feed-bypassed" in line or "old-relay" in line]
 
 
+@pytest.mark.nightly
 def test_released_relays_run_beside_new_ones_in_a_changing_cluster(stack: ExitStack, binary: str, tmp_path: pathlib.Path) -> None:
     programs = [binary, released("build-released")]
     cluster = Cluster(stack, tmp_path)

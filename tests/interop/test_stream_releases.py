@@ -84,7 +84,7 @@ def run(stack: contextlib.ExitStack, command: list[str], **settings: str) -> Pro
     return process
 
 
-@pytest.mark.parametrize("server", ["current", "released"])
+@pytest.mark.parametrize("server", ["current", pytest.param("released", marks=pytest.mark.nightly)])
 def test_released_and_current_packages_read_each_others_streams(stack: contextlib.ExitStack, binary: str, tmp_path: pathlib.Path, server: str) -> None:
     versions = {"current": f"{ROOT}/clients", "released": f"{released('extract-released')}/clients"}
     node = DurableNode(stack, binary if server == "current" else released("build-released"), tmp_path, STREAMS, WRS_JWT_SECRET=JWT_SECRET)
