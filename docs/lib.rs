@@ -171,6 +171,7 @@ pub static SECTIONS: &[Section] = &[
             page!("tested"),
             page!("security", at_root: "SECURITY.md"),
             page!("changelog", at_root: "CHANGELOG.md"),
+            page!("upgrading"),
         ],
     },
     Section {

@@ -116,8 +116,8 @@ function sectionsOf({ page, title }) {
   const titleWords = wordsOf(title);
   const ofPage = { part: page.dataset.part, title, titleWords };
   const sections = [{ ...ofPage, id: page.id, heading: '', headingWords: titleWords, linkWords: [], passages: [{ words: titleWords, weight: 1 }] }];
-  // The changelog mentions everything, and must be read from the newest release, so only its title counts.
-  if (page.id === 'changelog') return sections;
+  // The notes on releases mention everything, and must be read in order, so only their titles count.
+  if (page.id === 'changelog' || page.id === 'upgrading') return sections;
   for (const element of page.querySelectorAll(':scope > :not(h1, .next)')) {
     if (element.matches('h2, h3')) {
       // A heading ends with the link to itself.
