@@ -1,6 +1,6 @@
 //! The fuzz targets, written as plain functions so that tests can replay their inputs.
 //!
-//! `scripts/fuzz` runs them with libFuzzer, and `cargo test -p wrs-fuzz -- --ignored` replays `corpus/`. `README.md` lists their invariants.
+//! `scripts/fuzz` runs them with libFuzzer, and `cargo test -p wrs-fuzz -- --ignored` replays `corpus/`. Each module states its invariants.
 
 // Targets report failures by panicking.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]

@@ -29,7 +29,7 @@ macro_rules! mutants {
         }
 
         /// Every mutant, with the id of the bug in another library that it models, and a description.
-        /// `tests/README.md` lists the bugs.
+        /// `raft/tests/README.md` lists the bugs.
         pub const MUTANTS: &[(Mutant, &str, &str)] = &[$((Mutant::$name, $bug, $what),)*];
     };
 }
