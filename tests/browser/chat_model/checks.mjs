@@ -88,7 +88,7 @@ export class Checks {
   }
 
   onRun(request, messages) {
-    // Permitted by docs/spec/conversations.md#when-something-fails: with `retry`, a turn runs up to three times.
+    // Permitted by docs/conversations.md#when-something-fails: with `retry`, a turn runs up to three times.
     const runsMax = this.#retries && !callsOf(messages.at(-1)).some(({ state }) => state === 'approval-responded') ? RETRIED_RUNS_MAX : 1;
     this.#expect(count(this.#runs, request) <= (this.mayInterrupt ? runsMax : 1), 'run-once', `request ${request} has run too often`);
   }

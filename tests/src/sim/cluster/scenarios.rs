@@ -147,7 +147,7 @@ impl World {
         }
         self.accepts_clients[joining] = true;
         self.run_for(2 * SECOND + 2 * self.state.plan.config.election_timeout_max.as_nanos() as u64);
-        // Permitted by docs/spec/durability.md#live-messages: messages of a client that disconnects can be lost.
+        // Permitted by docs/durability.md#live-messages: messages of a client that disconnects can be lost.
         let is_complete = message_indices.len() == MESSAGES
             && workers.iter().chain(&senders).all(|n| self.state.model.clients[*n].is_subscribed());
         let received = |client_index: &usize| {

@@ -52,7 +52,7 @@ pub(super) async fn wait(
     let before = stage.call(&describe, "").await?;
     check_silence(&mut waiter, stage.around(started + stage.pick(&setup.timers()))).await?;
     if kind == Kind::Publisher && setup.is_relays && setup.is_unedited {
-        // Permitted by docs/spec/relays.md#how-long-a-shared-channel-exists: the engine removes a history that has only a silent publisher.
+        // Permitted by docs/shared.md#how-long-a-shared-channel-exists: the engine removes a history that has only a silent publisher.
         return Ok(());
     } else if kind == Kind::Publisher {
         let (before, after) = (&before["data"]["cursor"], &stage.call(&describe, "").await?["data"]["cursor"]);
@@ -147,7 +147,7 @@ pub(super) async fn return_at_expiry(stage: &Stage, setup: &Setup, how: Return, 
     stage.sleep_until(at + setup.timeout - DELAY_MAX).await;
     let (status, body) = stage.request(&describe, "").await?;
     ensure!(status == 200 && body["data"]["cursor"] == cursor, "its message {cursor} was confirmed, but later: {body}");
-    // Permitted by docs/spec/relays.md#how-long-a-shared-channel-exists: on relays, the timeout deletes no history.
+    // Permitted by docs/shared.md#how-long-a-shared-channel-exists: on relays, the timeout deletes no history.
     if !setup.is_relays {
         stage.sleep_until(confirmed + setup.timeout + EXPIRY_TIME_MAX).await;
         check_deleted(stage, &describe).await?;

@@ -106,7 +106,7 @@ impl Model {
                     (true, Some(origin)) if is_guaranteed && origin.is_connected() && was_subscribed(origin) => {
                         Err("the reply was lost although both clients stayed connected".to_owned())
                     }
-                    // Permitted by docs/spec/durability.md#live-messages: a reply to a client whose node has failed is lost without
+                    // Permitted by docs/durability.md#live-messages: a reply to a client whose node has failed is lost without
                     // an error.
                     (true, _) => Ok(Some((2, to.is_none_or(|to| !self.lost_its_node(to))))),
                     (false, _) => Ok(None),
@@ -190,7 +190,7 @@ impl Model {
             let is_on_channel = client.channel == Some(message.channel);
             *client_index != message.sender && is_on_channel && promise.is_for(client.role(false))
         });
-        // Permitted by docs/spec/patterns.md#undeliverable-requests-and-replies: no error if the recipient disconnects meanwhile.
+        // Permitted by docs/patterns.md#req-repl: no error if the recipient disconnects meanwhile.
         others.all(|(_, client)| {
             let left =
                 client.ended.is_some_and(|(at, _)| at.time < time && !self.may_have_been_assigned(at.time, time));

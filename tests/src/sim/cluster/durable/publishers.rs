@@ -111,7 +111,7 @@ impl Client for SocketPublisher {
                 // no receipts that say which messages are stored.
                 SocketEvent::Text(_) => self.has_error = true,
                 SocketEvent::Ended(_) => {
-                    // Permitted by docs/spec/durability.md#live-messages: the messages of a sender that disconnects can be lost.
+                    // Permitted by docs/durability.md#live-messages: the messages of a sender that disconnects can be lost.
                     cx.ledger(self.kind).add_sequence(std::mem::take(&mut self.sent), false);
                     if cx.phase == Phase::Faults && cx.below(8) == 0 {
                         *self = SocketPublisher::new(cx, self.kind);

@@ -31,7 +31,7 @@ fn publish(world: &mut World, token: &str, text: &str) -> Check<bool> {
     }
     world.wait(0);
     let is_stored = !stored::take_appended(&mut world.fleet.engine).is_empty();
-    // Permitted by docs/spec/durability.md#live-messages: a client that has closed its connection is not notified.
+    // Permitted by docs/durability.md#live-messages: a client that has closed its connection is not notified.
     if !is_stored && way < 4 {
         world.has_received(client, "has used its share")?;
     }

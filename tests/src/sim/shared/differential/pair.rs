@@ -257,7 +257,7 @@ impl Pair {
                 && channel["stored"]["messages"].as_u64().unwrap_or(0) == 0
                 && channel["feed"].is_null()
                 && with_webhooks.iter().all(|other| other["name"] != name);
-            // Permitted by docs/spec/relays.md#how-long-a-shared-channel-exists: the engine removes an unused history.
+            // Permitted by docs/shared.md#how-long-a-shared-channel-exists: the engine removes an unused history.
             if is_abandoned && self.call(Side::Relays, 0, format!("GET /channels/{name}"))?["status"] == 404 {
                 self.note(format!("{name} has expired in the engine, and is deleted on the node"));
                 self.call(Side::Node, 0, format!("DELETE /channels/{name}"))?;
