@@ -78,7 +78,7 @@ class Servers:
             connection.request(method, path, body, {"Content-Type": "application/json", "Authorization": f"Bearer {API_TOKEN}"})
             response = connection.getresponse()
             text = response.read().decode()
-        if response.status != 200:
+        if response.status not in (200, 201):
             raise SystemExit(f"{method} {path} has failed with {response.status}: {text[:500]}")
         return text
 
