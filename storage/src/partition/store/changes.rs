@@ -155,13 +155,13 @@ pub(super) struct RemovedCursor<'a>(&'a Changes);
 
 impl RemovedCursor<'_> {
     pub(super) fn seek(&self, position: &[u8], direction: Direction) -> Option<Span<'_>> {
-        let ranges = |bounds| self.0.removed.range::<[u8], _>(bounds).map(|(start, end)| (&**start, &**end));
+        let ranges = |bounds| self.0.removed.range::<RowKey, _>(bounds).map(|(start, end)| (&**start, &**end));
         let (key, end) = match direction {
             Direction::Forward => {
                 let covering = self.0.range_up_to(position).filter(|(_, end)| position < *end);
-                covering.or_else(|| ranges((Excluded(position), Unbounded)).next())
+                covering.or_else(|| ranges((Excluded(RowKey::new(position)), Unbounded)).next())
             }
-            Direction::Backward => ranges((Unbounded, Excluded(position))).next_back(),
+            Direction::Backward => ranges((Unbounded, Excluded(RowKey::new(position)))).next_back(),
         }?;
         Some(Span { key, end, value: None })
     }

@@ -1,6 +1,5 @@
 //! The key type of the store's in-memory rows, optimized for fast comparisons.
 
-use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::ops::Deref;
 
@@ -39,7 +38,9 @@ impl Ord for RowKey {
                 return if is_less { Ordering::Less } else { Ordering::Greater };
             }
         }
-        (**self).cmp(other)
+        // The keys of a group's tasks differ only after the last whole word.
+        let end = |key: &RowKey| (key.head.last_chunk().copied().map(u32::from_be_bytes), key.head_len);
+        end(self).cmp(&end(other)).then_with(|| self.long.cmp(&other.long))
     }
 }
 
@@ -57,12 +58,6 @@ impl Deref for RowKey {
             Some(key) => key,
             None => self.head.get(..usize::from(self.head_len)).unwrap_or_default(),
         }
-    }
-}
-
-impl Borrow<[u8]> for RowKey {
-    fn borrow(&self) -> &[u8] {
-        self
     }
 }
 
