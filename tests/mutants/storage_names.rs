@@ -393,6 +393,12 @@ pub enum Mutant {
     GroupPausesNeverEnd,
     /// The groups are listed from the smallest on.
     ListsSmallestGroups,
+    /// A group that is full by bytes is listed only if it also has many tasks.
+    HidesGroupsFullByBytes,
+    /// The purge of a deleted queue meets only the totals that this replica has flushed.
+    PurgesWithCachedGroups,
+    /// A group without tasks keeps its rows until the next flush.
+    KeepsRowsOfEmptyGroups,
     /// An idle queue never counts the groups that it had before format 8.
     NeverVisitsOlderQueues,
     /// The rules of format 8 apply before the log says so.

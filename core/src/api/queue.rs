@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use http::StatusCode;
 use wrs_storage::protocol::{
-    self as storage, AsOf, Failure, GroupQuery, Lease, ListPosition, Nack, Operation, TakeDetails, TaskList, Wait,
+    self as storage, AsOf, Cancelled, Failure, GroupQuery, Lease, ListPosition, Nack, Operation, Pauses, TakeDetails,
+    TaskList, Wait,
 };
 
 use super::options::opt::{self, TASKS_ALLOWED, TASKS_MAX};
@@ -132,45 +133,30 @@ fn read_group_query(given: &Given) -> Result<GroupQuery, Problem> {
 /// Reads a cancel of all tasks in a state, or in a group.
 fn read_cancel_all(given: &Given) -> Result<Operation, Problem> {
     let list = given.get(&opt::STATE).parse(STATES_ALLOWED, parse_state)?;
-    Ok(match (list, group_filter(given)?, read_as_of(given)?) {
-        (Some(list), group, Some(as_of)) => Operation::CancelAsOf { list, group, as_of, progress: None },
-        (Some(list), Some(group), None) => Operation::CancelGroup(list, group, None),
-        (Some(list), None, None) => Operation::CancelAll(list, None),
-        (None, Some(group), as_of) => Operation::CancelWholeGroup { group, as_of, progress: None, key: None },
-        (None, None, _) => {
+    let (group, as_of) = (group_filter(given)?, read_as_of(given)?);
+    let tasks = match (list, group) {
+        (Some(list), group) => Cancelled::Listed(list, group),
+        (None, Some(group)) => Cancelled::Waiting(group, None),
+        (None, None) => {
             let detail =
                 format!("The parameter \"state\" is missing; without a \"group\", it must be {STATES_ALLOWED}.");
             return Err(malformed(detail));
         }
-    })
+    };
+    Ok(Operation::CancelAll { tasks, as_of, progress: None })
 }
 
 fn read_retry_all(given: &Given) -> Result<Operation, Problem> {
-    Ok(match (group_filter(given)?, read_as_of(given)?) {
-        (group, Some(as_of)) => Operation::RetryAsOf { group, as_of, progress: None },
-        (Some(group), None) => Operation::RetryGroup(group, None),
-        (None, None) => Operation::Retry(None),
-    })
+    Ok(Operation::Retry { task: None, group: group_filter(given)?, as_of: read_as_of(given)?, progress: None })
 }
 
 fn read_discard_all(given: &Given) -> Result<Operation, Problem> {
     Ok(match (group_filter(given)?, read_as_of(given)?) {
-        (group, Some(as_of)) => Operation::CancelAsOf { list: TaskList::Dead, group, as_of, progress: None },
-        (Some(group), None) => Operation::CancelGroup(TaskList::Dead, group, None),
         (None, None) => Operation::Discard(None),
+        (group, as_of) => {
+            Operation::CancelAll { tasks: Cancelled::Listed(TaskList::Dead, group), as_of, progress: None }
+        }
     })
-}
-
-/// The group that an operation is restricted to.
-pub(crate) fn group_of(operation: &Operation) -> Option<&str> {
-    match operation {
-        Operation::CancelGroup(_, group, _)
-        | Operation::RetryGroup(group, _)
-        | Operation::CancelWholeGroup { group, .. }
-        | Operation::ResumeGroup(group) => Some(group),
-        Operation::CancelAsOf { group, .. } | Operation::RetryAsOf { group, .. } => group.as_deref(),
-        _ => None,
-    }
 }
 
 /// An empty text counts as missing.
@@ -212,14 +198,18 @@ pub(crate) fn read_nack(lease: Lease, given: &Given) -> Result<Operation, Proble
 
 /// Reads the options of a release, which uses no attempt, on any transport.
 pub(crate) fn read_release(lease: Lease, given: &Given) -> Result<Operation, Problem> {
-    match (read_wait(given)?.unwrap_or_default(), read_pause(given)?) {
-        (Wait::For(delay_ms), SwitchOrWord::Switch(false)) => Ok(Operation::GiveBack { lease, delay_ms }),
-        (Wait::NONE, _) => {
-            Err(malformed("The option \"pause\" needs a \"delay\" or an \"at\", until which the pause lasts.").public())
+    let wait = read_wait(given)?.unwrap_or_default();
+    let pauses = match read_pause(given)? {
+        SwitchOrWord::Switch(false) => Pauses::Nothing,
+        _ if wait == Wait::NONE => {
+            return Err(
+                malformed("The option \"pause\" needs a \"delay\" or an \"at\", until which the pause lasts.").public()
+            );
         }
-        (wait, SwitchOrWord::Switch(pauses)) => Ok(Operation::Postpone { lease, wait, time: 0, pauses }),
-        (wait, SwitchOrWord::Word) => Ok(Operation::PostponeGroup { lease, wait, time: 0 }),
-    }
+        SwitchOrWord::Switch(true) => Pauses::Queue,
+        SwitchOrWord::Word => Pauses::Group,
+    };
+    Ok(Operation::Release { lease, wait, time: 0, pauses })
 }
 
 /// Reads the options of an extend on any transport.
@@ -318,8 +308,7 @@ pub(crate) enum QueueRequest {
     Lease { limit: u32, lease_ms: Option<u64>, wait: Duration, acks: Option<Vec<Option<Lease>>>, details: TakeDetails },
     ListDead { after: Option<storage::Cursor>, limit: u32 },
     ListTasks { list: TaskList, group: Option<String>, after: Option<ListPosition>, limit: u32 },
-    GetTask(storage::Cursor),
-    GetTaskOrRecord(storage::Cursor),
+    GetTask { task: storage::Cursor, finds_record: bool },
     ListGroups(GroupQuery),
     Pause(Pause),
     Write(Operation),
@@ -340,7 +329,7 @@ impl QueueRequest {
         match self {
             QueueRequest::ListTasks { group, .. } | QueueRequest::Pause(Pause { group, .. }) => group.as_deref(),
             QueueRequest::ListGroups(GroupQuery::Named(group)) => Some(group),
-            QueueRequest::Write(operation) => group_of(operation),
+            QueueRequest::Write(operation) => operation.group(),
             _ => None,
         }
     }
@@ -349,7 +338,7 @@ impl QueueRequest {
     pub(crate) fn has_results(&self) -> bool {
         match self {
             QueueRequest::Lease { details, .. } => !details.results.is_empty(),
-            request => matches!(request, QueueRequest::Write(Operation::AckWithResult(..))),
+            request => matches!(request, QueueRequest::Write(Operation::Ack(_, Some(_)))),
         }
     }
 }
@@ -408,10 +397,7 @@ impl QueueAction<'_> {
                 let duration_ms = given.get(&opt::PAUSE_FOR).number()?;
                 QueueRequest::Pause(Pause { group: given.get(&opt::GROUP_FILTER).string()?, duration_ms })
             }
-            QueueAction::Resume => {
-                let group = options()?.get(&opt::GROUP_FILTER).string()?;
-                QueueRequest::Write(group.map_or(Operation::Resume, Operation::ResumeGroup))
-            }
+            QueueAction::Resume => QueueRequest::Write(Operation::Resume(options()?.get(&opt::GROUP_FILTER).string()?)),
             QueueAction::ListGroups => QueueRequest::ListGroups(read_group_query(&parameters())?),
             QueueAction::Run(text) => QueueRequest::Write(Operation::Run(task(text)?)),
             QueueAction::Ack(text) => QueueRequest::Write(task_results::read_ack(lease(text)?, body, warnings)?),
@@ -426,10 +412,9 @@ impl QueueAction<'_> {
                 let limit = count(&given, &opt::TASK_LIMIT)?.unwrap_or(LIST_LIMIT_DEFAULT);
                 QueueRequest::ListTasks { list, group: group_filter(&given)?, after, limit }
             }
-            QueueAction::GetTask(text) if parameters().get(&opt::FINISHED).is_on()? => {
-                QueueRequest::GetTaskOrRecord(task(text)?)
+            QueueAction::GetTask(text) => {
+                QueueRequest::GetTask { finds_record: parameters().get(&opt::FINISHED).is_on()?, task: task(text)? }
             }
-            QueueAction::GetTask(text) => QueueRequest::GetTask(task(text)?),
             QueueAction::Cancel("all") => QueueRequest::Write(read_cancel_all(&options()?)?),
             QueueAction::Cancel(text) => QueueRequest::Write(Operation::Cancel(task(text)?)),
             QueueAction::ListDead => {
@@ -445,7 +430,7 @@ impl QueueAction<'_> {
             }
             QueueAction::Retry("all") => QueueRequest::Write(read_retry_all(&options()?)?),
             QueueAction::Discard("all") => QueueRequest::Write(read_discard_all(&options()?)?),
-            QueueAction::Retry(text) => QueueRequest::Write(Operation::Retry(Some(dead_letter(text)?))),
+            QueueAction::Retry(text) => QueueRequest::Write(Operation::retry(Some(dead_letter(text)?))),
             QueueAction::Discard(text) => QueueRequest::Write(Operation::Discard(Some(dead_letter(text)?))),
         })
     }

@@ -40,16 +40,13 @@ fn checked_with_warning(value: &RawValue, warnings: &mut Warnings) -> TaskResult
 
 /// An ack with the fields `result` and `resultOmitted`. The first takes precedence.
 fn ack(lease: Lease, result: Option<TaskResult>, is_omitted: bool) -> Operation {
-    match result.or(is_omitted.then_some(TaskResult::Omitted)) {
-        Some(result) => Operation::AckWithResult(lease, result),
-        None => Operation::Ack(lease),
-    }
+    Operation::Ack(lease, result.or(is_omitted.then_some(TaskResult::Omitted)))
 }
 
 /// Reads the body of a single ack. It need not be JSON, because some HTTP clients cannot send an empty POST.
 pub(super) fn read_ack(lease: Lease, body: &[u8], warnings: &mut Warnings) -> Result<Operation, Problem> {
     if body.is_empty() {
-        return Ok(Operation::Ack(lease));
+        return Ok(Operation::Ack(lease, None));
     }
     let decoded = body_text(body);
     let Some(given) = decoded.as_ref().ok().and_then(|text| tables::ACK.read_body(text, false).ok()) else {

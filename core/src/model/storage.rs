@@ -153,13 +153,8 @@ pub(crate) enum StorageRequest {
         limit: u32,
         lease_ms: Option<u64>,
         waits: bool,
-        worker: Option<String>,
-    },
-    /// Acknowledges tasks and leases others with one sync. [`StorageResponse::Acked`] follows.
-    AckAndTake {
-        acks: Vec<Lease>,
-        limit: u32,
-        lease_ms: Option<u64>,
+        /// It acknowledges these first, with the same sync, and cannot wait. [`StorageResponse::Acked`] follows.
+        acks: Option<Vec<Lease>>,
         details: TakeDetails,
     },
     Write(Operation),
@@ -191,15 +186,30 @@ pub(crate) enum StorageRequest {
         limit: u32,
     },
     /// [`StorageResponse::Listed`] follows, without a task if it is gone.
-    GetTask(Cursor),
-    /// Like `GetTask`, and also finds the record of a finished task.
-    GetTaskOrRecord(Cursor),
+    GetTask {
+        task: Cursor,
+        /// Whether it also finds the record of a finished task.
+        finds_record: bool,
+    },
     DescribeQueue,
     Groups(GroupQuery),
     /// Gives the partition the channel's current settings.
     Configure,
     /// Asks what these durable channels store.
     Sizes(Vec<ChannelId>),
+}
+
+impl StorageRequest {
+    /// Returns a request for tasks that has no acks.
+    pub(crate) fn take(limit: u32, lease_ms: Option<u64>, waits: bool, worker: Option<String>) -> Self {
+        StorageRequest::Take {
+            limit,
+            lease_ms,
+            waits,
+            acks: None,
+            details: TakeDetails { worker, results: Vec::new() },
+        }
+    }
 }
 
 /// A request about schedules, which outlive their queues. Exactly one [`StorageResponse`] follows.

@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn held_appends_delay_only_the_later_writes_of_their_shard() {
         let mut admission = Admission::default();
-        let other = |number| Write { operation: Operation::Release(Vec::new()), ..write(number, 0) };
+        let other = |number| Write { operation: Operation::Disconnect(Vec::new()), ..write(number, 0) };
         admission.hold_appends(true);
         assert!(admission.admit(shard(0), other(1), 0).is_some());
         assert!(admission.admit(shard(0), write(2, 10), 0).is_none());

@@ -167,7 +167,14 @@ impl ClockOffset {
 
     /// Puts a new offset before the queued commands. It causes a log entry by itself only if `is_urgent`. `time` is the log time.
     #[inline]
-    pub(super) fn poll(&mut self, now: u64, time: u64, has_format_7: bool, is_urgent: bool, proposals: &mut Proposals) {
+    pub(super) fn poll(
+        &mut self,
+        now: u64,
+        time: u64,
+        has_wall_clock: bool,
+        is_urgent: bool,
+        proposals: &mut Proposals,
+    ) {
         if std::mem::take(&mut self.needs_vote) {
             self.vote(now, time);
         }
@@ -175,7 +182,7 @@ impl ClockOffset {
         // A store that has never had a clock has nothing to compare a lone report with.
         let offset = self.reading.map(|reading| reading.offset).or(self.latest_offset);
         self.agreed = offset.filter(|_| now >= self.announces_from).map(|offset| offset.saturating_add(time));
-        let wanted = if has_format_7 {
+        let wanted = if has_wall_clock {
             self.vote_ends.is_none().then_some(Setting::Clock(self.reading))
         } else {
             self.latest_offset.map(Setting::ShownOffset)
@@ -197,16 +204,21 @@ mod tests {
     use super::*;
 
     /// Returns the command that precedes a write after these reports, at the log time 100.
-    fn after_reports(clock: &mut ClockOffset, now: u64, reports: &[(u64, u64)], has_format_7: bool) -> Option<Command> {
+    fn after_reports(
+        clock: &mut ClockOffset,
+        now: u64,
+        reports: &[(u64, u64)],
+        has_wall_clock: bool,
+    ) -> Option<Command> {
         let mut proposals = Proposals::default();
         for (session, millis) in reports {
             clock.on_report(*session, *millis);
         }
-        clock.poll(now, 100, has_format_7, false, &mut proposals);
+        clock.poll(now, 100, has_wall_clock, false, &mut proposals);
         assert!(proposals.is_idle(), "a report alone costs no log entry");
-        proposals.push(Command::UseFormat5);
-        clock.poll(now, 100, has_format_7, false, &mut proposals);
-        proposals.queued().next().filter(|first| **first != Command::UseFormat5).cloned()
+        proposals.push(Command::UseFormat(5));
+        clock.poll(now, 100, has_wall_clock, false, &mut proposals);
+        proposals.queued().next().filter(|first| **first != Command::UseFormat(5)).cloned()
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use super::outbox::Outbox;
+use super::responses::Responses;
 use crate::protocol::{Batch, Blob, ChannelKey, Cursor, Message, Response, ShardAddr};
 
 /// The most pairs of a channel and a shard that follows it.
@@ -48,29 +48,30 @@ impl Followers {
     /// Sends a batch to the channel's followers, and drops those that are too slow.
     pub(super) fn publish(
         &mut self,
-        outbox: &mut Outbox,
+        responses: &mut Responses,
         channel: ChannelKey,
         before: Cursor,
         batch: impl Fn() -> Batch,
     ) {
         let (mut built, mut slow) = (None, Vec::new());
         for (&(_, shard), _) in self.tickets.range(all_shards(channel)) {
-            if outbox.is_behind(shard) {
+            if responses.is_behind(shard) {
                 slow.push(shard);
             } else {
-                outbox.send(shard, Response::Live { channel, before, batch: built.get_or_insert_with(&batch).clone() });
+                responses
+                    .send(shard, Response::Live { channel, before, batch: built.get_or_insert_with(&batch).clone() });
             }
         }
         self.of_all.retain(|&shard| {
-            let keeps_up = !outbox.is_behind(shard);
+            let keeps_up = !responses.is_behind(shard);
             let mut appended =
                 || Response::Appended { channel, before, batch: built.get_or_insert_with(&batch).clone() };
-            outbox.send(shard, if keeps_up { appended() } else { Response::BehindAll });
+            responses.send(shard, if keeps_up { appended() } else { Response::BehindAll });
             keeps_up
         });
         for shard in slow {
             self.tickets.remove(&(channel, shard));
-            outbox.send(shard, Response::Behind { channel });
+            responses.send(shard, Response::Behind { channel });
         }
     }
 

@@ -41,8 +41,7 @@ pub(super) struct Proposals {
 fn bytes(command: &Command) -> usize {
     match command {
         Command::Write { write, .. } => write_bytes(write),
-        Command::AckAndLease { acks, .. } => COMMAND_BYTES + acks.len() * ITEM_BYTES,
-        Command::LeaseWith { acks, details, .. } => {
+        Command::Lease { acks, details, .. } => {
             COMMAND_BYTES + acks.as_ref().map_or(0, Vec::len) * ITEM_BYTES + protocol::encoded_len(details)
         }
         _ => COMMAND_BYTES,
@@ -55,19 +54,12 @@ pub(super) fn write_bytes(write: &Write) -> usize {
         Operation::Nack(nack) => protocol::encoded_len(&(&nack.error, &nack.failure)),
         Operation::Schedule(change) => protocol::encoded_len(change),
         Operation::Import(import) => protocol::encoded_len(import),
-        Operation::AckWithResult(_, result) => result.bytes(),
-        Operation::CancelGroup(_, group, _)
-        | Operation::RetryGroup(group, _)
-        | Operation::CancelWholeGroup { group, .. }
-        | Operation::CancelAsOf { group: Some(group), .. }
-        | Operation::RetryAsOf { group: Some(group), .. }
-        | Operation::PauseGroup { group, .. }
-        | Operation::ResumeGroup(group) => group.len(),
+        Operation::Ack(_, Some(result)) => result.bytes(),
         Operation::Reported(tasks) => tasks.len() * ITEM_BYTES,
         Operation::Copied(sources) => sources.len() * ITEM_BYTES,
-        Operation::Release(leases) => leases.len() * (ITEM_BYTES + size_of::<Lease>()),
+        Operation::Disconnect(leases) => leases.len() * (ITEM_BYTES + size_of::<Lease>()),
         Operation::SetOffset { offset: Some(offset), .. } => offset.0.len(),
-        _ => 0,
+        operation => operation.group().map_or(0, str::len),
     };
     COMMAND_BYTES + content
 }

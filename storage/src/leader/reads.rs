@@ -31,8 +31,10 @@ pub(super) enum Query {
         limit: u32,
     },
     Groups(GroupQuery),
-    Task(Cursor),
-    TaskOrRecord(Cursor),
+    Task {
+        task: Cursor,
+        finds_record: bool,
+    },
     /// Describes these channels, and ignores `Read::channel`.
     Queues(Vec<ChannelKey>),
     LastRuns(Vec<(ChannelKey, String)>),

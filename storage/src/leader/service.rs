@@ -8,13 +8,13 @@ use super::admission::Admission;
 use super::clock_offset::ClockOffset;
 use super::followers::{Followers, join_frames};
 use super::log_time::LogTime;
-use super::outbox::Outbox;
 use super::proposals::Proposals;
 use super::reads::{Query, Read, Reads};
+use super::responses::Responses;
 use super::sessions::Sessions;
 use super::takes::{Take, Takes};
-use crate::machine::{Command, Effect, Entry, FORMAT_7, Machine, Map, Selection, StoreError};
-use crate::protocol::{Batch, ChannelKey, Request, Response, ShardAddr, TakeDetails, Write};
+use crate::machine::{Command, Effect, Entry, Feature, Machine, Map, Selection, StoreError};
+use crate::protocol::{Batch, ChannelKey, Request, Response, ShardAddr, Write};
 
 /// The most reads of one shard that a poll serves.
 const READS_PER_POLL: usize = 64;
@@ -31,7 +31,7 @@ pub(crate) struct Leader {
     reads: Reads,
     takes: Takes,
     followers: Followers,
-    outbox: Outbox,
+    responses: Responses,
     /// Whether the machine has a lease key, or will have before any later command.
     has_lease_key: bool,
     /// The storage format that the machine uses, or will before any later command.
@@ -52,7 +52,7 @@ impl Leader {
             reads: Reads::default(),
             takes: Takes::default(),
             followers: Followers::default(),
-            outbox: Outbox::default(),
+            responses: Responses::default(),
             has_lease_key: machine.has_lease_key(),
             format: machine.format(),
             is_overloaded: false,
@@ -86,14 +86,14 @@ impl Leader {
             self.reads.forget(session);
             self.takes.forget(session);
             self.followers.forget(session);
-            self.outbox.forget(session);
+            self.responses.forget(session);
         }
     }
 
     /// Skips the waiting requests of a node while its link is closed. The node may have crashed, and a task that it got would wait for its
     /// lease to expire. The leases that it has stay valid, because its workers can finish them through another node.
     pub(crate) fn on_link(&mut self, session: u64, is_up: bool) {
-        for shard in self.outbox.set_reachable(session, is_up) {
+        for shard in self.responses.set_reachable(session, is_up) {
             self.takes.unblock(shard);
         }
     }
@@ -108,7 +108,7 @@ impl Leader {
             return;
         }
         if !self.sessions.has_ended(from.session) {
-            self.outbox.open(from);
+            self.responses.open(from);
         } else if !matches!(request, Request::Write(_)) {
             return;
         }
@@ -127,52 +127,35 @@ impl Leader {
             }
             Request::FollowAll { ticket } => {
                 self.followers.set_follows_all(from, true);
-                self.outbox.send(from, Response::FollowsAll { ticket });
+                self.responses.send(from, Response::FollowsAll { ticket });
             }
             Request::UnfollowAll => self.followers.set_follows_all(from, false),
             Request::Describe { ticket, channel } => read(ticket, channel, Query::Describe),
             Request::Sizes { ticket, channels } => read(ticket, ChannelKey(0), Query::Sizes(channels)),
             Request::Waiting { ticket, feed, after, limit } => read(ticket, feed, Query::Waiting { after, limit }),
             Request::IsAwaited { ticket, channel, feeds } => read(ticket, channel, Query::IsAwaited(feeds)),
-            Request::ListTasks { ticket, channel, list, after, limit } => {
-                read(ticket, channel, Query::Tasks { selection: list.into(), after, limit })
+            Request::ListTasks { ticket, channel, list, group, after, limit } => {
+                read(ticket, channel, Query::Tasks { selection: Selection::new(list, group.as_deref()), after, limit })
             }
-            Request::ListGroup { ticket, channel, list, group, after, limit } => {
-                read(ticket, channel, Query::Tasks { selection: Selection::new(list, Some(&group)), after, limit })
+            Request::GetTask { ticket, channel, task, finds_record } => {
+                read(ticket, channel, Query::Task { task, finds_record })
             }
-            Request::GetTask { ticket, channel, task } => read(ticket, channel, Query::Task(task)),
             Request::DescribeQueues { ticket, channels } => read(ticket, ChannelKey(0), Query::Queues(channels)),
             Request::FindUnreported { ticket, after } => read(ticket, ChannelKey(0), Query::Unreported(after)),
             Request::ListOffsets { ticket, channel } => read(ticket, channel, Query::Offsets),
-            Request::Take { ticket, channel, limit, lease_ms, waits } => {
-                let details = TakeDetails::default();
-                self.on_take(Take { shard: from, ticket, channel, limit, lease_ms, acks: None, details }, waits)
-            }
-            Request::AckAndTake { ticket, channel, acks, limit, lease_ms } => {
-                let details = TakeDetails::default();
-                self.on_take(Take { shard: from, ticket, channel, limit, lease_ms, acks: Some(acks), details }, false)
-            }
-            Request::TakeWith { ticket, channel, limit, lease_ms, waits, acks, details } => {
+            Request::Take { ticket, channel, limit, lease_ms, waits, acks, details } => {
                 self.on_take(Take { shard: from, ticket, channel, limit, lease_ms, acks, details }, waits)
             }
-            Request::GetTaskOrRecord { ticket, channel, task } => read(ticket, channel, Query::TaskOrRecord(task)),
             Request::ReportClock(millis) => self.clock_offset.on_report(from.session, millis),
             Request::Schedules { ticket, query } => read(ticket, ChannelKey(0), Query::Schedules(query)),
-            // The next poll sets the clock, which makes the switch.
-            Request::UseFormat7 => self.format = self.format.max(FORMAT_7),
-            Request::UseFormat8 => self.use_format(8, Command::UseFormat8),
-            Request::UseFormat9 => self.use_format(9, Command::UseFormat9),
+            Request::UseFormat(format) => self.use_format(format),
             Request::Groups { ticket, channel, query } => read(ticket, channel, Query::Groups(query)),
             Request::LastRuns { ticket, schedules } => read(ticket, ChannelKey(0), Query::LastRuns(schedules)),
-            Request::CancelTake { ticket, .. } => self.takes.cancel(from, ticket, &mut self.outbox),
+            Request::CancelTake { ticket, .. } => self.takes.cancel(from, ticket, &mut self.responses),
             Request::Credit { bytes } => {
-                self.outbox.credit(from, bytes);
+                self.responses.credit(from, bytes);
                 self.takes.unblock(from);
             }
-            Request::UseFormat3 => self.use_format(3, Command::UseFormat3),
-            Request::UseFormat4 => self.use_format(4, Command::UseFormat4),
-            Request::UseFormat5 => self.use_format(5, Command::UseFormat5),
-            Request::UseFormat6 => self.use_format(6, Command::UseFormat6),
             Request::OfferLeaseKey(key) => {
                 if !std::mem::replace(&mut self.has_lease_key, true) {
                     self.proposals.push(Command::SetLeaseKey(key));
@@ -181,19 +164,20 @@ impl Leader {
         }
     }
 
-    fn use_format(&mut self, format: u32, command: Command) {
-        if self.format < format {
-            self.format = format;
-            self.proposals.push(command);
+    fn use_format(&mut self, format: u32) {
+        // The next poll sets the wall clock, which switches to its format.
+        if self.format < format && format != Feature::WallClock.format() {
+            self.proposals.push(Command::UseFormat(format));
         }
+        self.format = self.format.max(format);
     }
 
     fn on_take(&mut self, take: Take, waits: bool) {
         let Take { shard, ticket, channel, .. } = take;
         if take.acks.is_none() && take.limit == 0 {
-            self.outbox.send(shard, Response::Tasks { ticket, tasks: Vec::new() });
+            self.responses.send(shard, Response::Tasks { ticket, tasks: Vec::new() });
             if let Some(worker) = take.details.worker {
-                self.takes.cancel_worker(channel, worker, &mut self.outbox);
+                self.takes.cancel_worker(channel, worker, &mut self.responses);
             }
             return;
         }
@@ -225,11 +209,11 @@ impl Leader {
             match effect {
                 Effect::Appended { channel, before, publisher, time, messages } => {
                     let batch = || Batch { publisher, time, frames: join_frames(&messages) };
-                    self.followers.publish(&mut self.outbox, channel, before, batch);
+                    self.followers.publish(&mut self.responses, channel, before, batch);
                 }
-                Effect::Written { to, number, result } => self.outbox.send(to, Response::Written { number, result }),
+                Effect::Written { to, number, result } => self.responses.send(to, Response::Written { number, result }),
                 Effect::Acked { id, results } => self.takes.on_acked(id, results),
-                Effect::Leased { id, tasks } => self.takes.on_leased(id, tasks, &mut self.outbox),
+                Effect::Leased { id, tasks } => self.takes.on_leased(id, tasks, &mut self.responses),
                 Effect::Ready(channel) => self.takes.wake(channel),
                 Effect::Waiting(feed) => self.reads.wake(feed),
             }
@@ -248,11 +232,11 @@ impl Leader {
 
         for channel in self.takes.take_woken(time) {
             let backlog = machine.backlog(map, channel, time)?;
-            self.takes.dispatch(channel, backlog, &mut self.outbox, &mut self.proposals);
+            self.takes.dispatch(channel, backlog, &mut self.responses, &mut self.proposals);
         }
         for shard in self.reads.confirmed_shards().collect::<Vec<_>>() {
             for _ in 0..crate::steps::scaled(READS_PER_POLL, 1) {
-                let Some(read) = self.outbox.has_room(shard).then(|| self.reads.pop(shard)).flatten() else { break };
+                let Some(read) = self.responses.has_room(shard).then(|| self.reads.pop(shard)).flatten() else { break };
                 self.serve(machine, map, time, shard, read)?;
             }
         }
@@ -261,10 +245,10 @@ impl Leader {
             machine.renew_cursors(map, command)?;
         }
         self.format = self.format.max(machine.format());
-        let has_format_7 = self.format >= FORMAT_7;
+        let has_wall_clock = Feature::WallClock.is_in(self.format);
         // The first agreement on the time converts the stored delays.
-        let is_urgent = has_format_7 && (machine.has_alarms() || !machine.has_converted_delays());
-        self.clock_offset.poll(now, time, has_format_7, is_urgent, &mut self.proposals);
+        let is_urgent = has_wall_clock && (machine.has_alarms() || !machine.has_converted_delays());
+        self.clock_offset.poll(now, time, has_wall_clock, is_urgent, &mut self.proposals);
         if self.time_entry_deadline().is_some_and(|deadline| deadline <= now) {
             self.proposals.require_entries(1);
         }
@@ -273,8 +257,8 @@ impl Leader {
 
     fn serve(
         &mut self,
-        machine: &Machine,
-        map: &dyn Map,
+        machine: &mut Machine,
+        map: &mut dyn Map,
         time: u64,
         shard: ShardAddr,
         read: Read,
@@ -305,11 +289,9 @@ impl Leader {
                 Response::listed(ticket, tasks, next)
             }
             Query::Groups(query) => Response::Groups { ticket, list: machine.task_groups(map, channel, query, time)? },
-            Query::Task(task) => {
-                Response::listed(ticket, Vec::from_iter(machine.task(map, channel, task, time)?), None)
-            }
-            Query::TaskOrRecord(task) => {
-                Response::listed(ticket, Vec::from_iter(machine.task_or_record(map, channel, task, time)?), None)
+            Query::Task { task, finds_record } => {
+                let find = if finds_record { Machine::task_or_record } else { Machine::task };
+                Response::listed(ticket, Vec::from_iter(find(machine, map, channel, task, time)?), None)
             }
             Query::LastRuns(schedules) => {
                 let runs = schedules.iter().map(|(channel, group)| machine.last_run(map, *channel, group, time));
@@ -342,7 +324,7 @@ impl Leader {
             }
             Query::EndTake => {
                 let backlog = machine.backlog(map, channel, time)?;
-                self.takes.end(shard, ticket, backlog, &mut self.outbox, &mut self.proposals);
+                self.takes.end(shard, ticket, backlog, &mut self.responses, &mut self.proposals);
                 return Ok(());
             }
             Query::Unfollow => {
@@ -351,7 +333,7 @@ impl Leader {
                 return Ok(());
             }
         };
-        self.outbox.send(shard, response);
+        self.responses.send(shard, response);
         Ok(())
     }
 
@@ -370,7 +352,7 @@ impl Leader {
 
     /// Returns until when entries wait for the nodes to report their clocks. The delays of new tasks would otherwise be on log time.
     fn vote_ends(&self) -> Option<u64> {
-        self.clock_offset.vote_ends().filter(|_| self.format >= FORMAT_7)
+        self.clock_offset.vote_ends().filter(|_| Feature::WallClock.is_in(self.format))
     }
 
     /// Notes that Raft has taken the last proposal. It must be applied, or the leadership must end.
@@ -399,14 +381,14 @@ impl Leader {
     }
 
     pub(crate) fn take_responses(&mut self) -> Vec<(ShardAddr, Response)> {
-        self.outbox.take()
+        self.responses.take()
     }
 
     /// Returns when to poll if nothing else happens. It may be in the past.
     pub(crate) fn deadline(&self) -> Option<u64> {
         let has_work = self.takes.has_woken()
             || self.admission.has_turn(self.proposals.unapplied_bytes())
-            || self.reads.confirmed_shards().any(|shard| self.outbox.has_room(shard));
+            || self.reads.confirmed_shards().any(|shard| self.responses.has_room(shard));
         let next_lease = self.takes.next_timer().map(|time| self.log_time.on_clock(time));
         if has_work {
             Some(0)

@@ -9,8 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::outbox::Outbox;
 use super::proposals::Proposals;
+use super::responses::Responses;
 use crate::machine::{Backlog, Command, page_bytes};
 use crate::protocol::{Append, ChannelKey, Lease, Refusal, Response, ShardAddr, TakeDetails, Task};
 
@@ -154,7 +154,13 @@ impl Takes {
     }
 
     /// Proposes leases for the oldest takes of a channel, until its tasks are claimed.
-    pub(super) fn dispatch(&mut self, channel: ChannelKey, backlog: Backlog, outbox: &mut Outbox, log: &mut Proposals) {
+    pub(super) fn dispatch(
+        &mut self,
+        channel: ChannelKey,
+        backlog: Backlog,
+        responses: &mut Responses,
+        log: &mut Proposals,
+    ) {
         let Some(line) = self.lines.get_mut(&channel) else { return };
         if let Some(time) = std::mem::replace(&mut line.timer, backlog.held_until) {
             self.timers.remove(&(time, channel));
@@ -165,19 +171,20 @@ impl Takes {
         let mut acking = std::mem::take(&mut line.acking);
         let frame_max = backlog.frame_max.max(std::mem::take(&mut line.incoming_frame_max));
         while let Some(line) = self.lines.get(&channel).filter(|_| unclaimed > 0) {
-            let with_room = line.waiting.iter().filter(|(shard, _)| outbox.has_room(**shard));
+            let with_room = line.waiting.iter().filter(|(shard, _)| responses.has_room(**shard));
             let Some(&id) = with_room.filter_map(|(_, ids)| ids.first()).min() else {
                 for shard in line.waiting.keys() {
                     self.blocked.entry(*shard).or_default().insert(channel);
                 }
                 break;
             };
-            unclaimed -= self.propose(id, unclaimed, frame_max, outbox, log).unwrap_or(unclaimed);
+            unclaimed -= self.propose(id, unclaimed, frame_max, responses, log).unwrap_or(unclaimed);
         }
         acking.retain(|&(shard, id)| {
-            let has_room = outbox.has_room(shard);
+            let has_room = responses.has_room(shard);
             if has_room {
-                unclaimed = unclaimed.saturating_sub(self.propose(id, unclaimed, frame_max, outbox, log).unwrap_or(0));
+                unclaimed =
+                    unclaimed.saturating_sub(self.propose(id, unclaimed, frame_max, responses, log).unwrap_or(0));
             } else {
                 self.blocked.entry(shard).or_default().insert(channel);
             }
@@ -194,7 +201,7 @@ impl Takes {
         id: u64,
         unclaimed: u64,
         frame_max: u64,
-        outbox: &mut Outbox,
+        responses: &mut Responses,
         log: &mut Proposals,
     ) -> Option<u64> {
         let pending = self.pending.get_mut(&id).filter(|pending| pending.claim.is_none())?;
@@ -208,17 +215,12 @@ impl Takes {
         pending.claim = Some(claim);
         line.remove(shard, id);
         line.claimed += claim.tasks;
-        outbox.reserve(shard, bytes);
-        let details = &mut pending.take.details;
-        log.push(match pending.take.acks.take() {
-            acks if !details.is_empty() => {
-                // A take without acks is proposed again if it gets no task.
-                let details = if acks.is_some() { std::mem::take(details) } else { details.clone() };
-                Command::LeaseWith { id, channel, acks, limit, lease_ms, details }
-            }
-            Some(acks) => Command::AckAndLease { id, channel, acks, limit, lease_ms },
-            None => Command::Lease { id, channel, limit, lease_ms },
-        });
+        responses.reserve(shard, bytes);
+        let acks = pending.take.acks.take();
+        // A take without acks is proposed again if it gets no task.
+        let details =
+            if acks.is_some() { std::mem::take(&mut pending.take.details) } else { pending.take.details.clone() };
+        log.push(Command::Lease { id, channel, acks, limit, lease_ms, details });
         Some(claim.tasks)
     }
 
@@ -228,34 +230,34 @@ impl Takes {
         shard: ShardAddr,
         ticket: u64,
         backlog: Backlog,
-        outbox: &mut Outbox,
+        responses: &mut Responses,
         log: &mut Proposals,
     ) {
         let may_lease = backlog.ready.min(backlog.allowance) > 0 || backlog.is_due;
         if let Some(&id) = self.ids.get(&(shard, ticket)).filter(|_| may_lease) {
-            self.propose(id, 1, backlog.frame_max, outbox, log);
+            self.propose(id, 1, backlog.frame_max, responses, log);
         }
-        self.cancel(shard, ticket, outbox);
+        self.cancel(shard, ticket, responses);
     }
 
     /// Responds to a take now, or when its lease has been applied.
-    pub(super) fn cancel(&mut self, shard: ShardAddr, ticket: u64, outbox: &mut Outbox) {
+    pub(super) fn cancel(&mut self, shard: ShardAddr, ticket: u64, responses: &mut Responses) {
         let Some(&id) = self.ids.get(&(shard, ticket)) else { return };
         match self.pending.get_mut(&id) {
             Some(Pending { claim: Some(_), is_cancelled, .. }) => *is_cancelled = true,
-            _ => self.finish(id, Vec::new(), outbox),
+            _ => self.finish(id, Vec::new(), responses),
         }
     }
 
     /// Cancels the waiting takes of a worker, on all shards. Names need not be unique, because a worker whose wait ends early asks again.
-    pub(super) fn cancel_worker(&mut self, channel: ChannelKey, worker: String, outbox: &mut Outbox) {
+    pub(super) fn cancel_worker(&mut self, channel: ChannelKey, worker: String, responses: &mut Responses) {
         let named = self.by_worker.range((channel, worker.clone(), 0)..=(channel, worker, u64::MAX));
         let tickets: Vec<(ShardAddr, u64)> = named
             .filter_map(|(_, _, id)| self.pending.get(id))
             .map(|pending| (pending.take.shard, pending.take.ticket))
             .collect();
         for (shard, ticket) in tickets {
-            self.cancel(shard, ticket, outbox);
+            self.cancel(shard, ticket, responses);
         }
     }
 
@@ -265,7 +267,7 @@ impl Takes {
         }
     }
 
-    pub(super) fn on_leased(&mut self, id: u64, tasks: Vec<Task>, outbox: &mut Outbox) {
+    pub(super) fn on_leased(&mut self, id: u64, tasks: Vec<Task>, responses: &mut Responses) {
         // Without a take, its node session has ended. The leases expire.
         let Some(pending) = self.pending.get_mut(&id) else { return };
         let Take { shard, channel, .. } = pending.take;
@@ -273,21 +275,21 @@ impl Takes {
             return debug_assert!(false, "a lease was applied that was not proposed");
         };
         line.claimed -= claim.tasks;
-        outbox.release(shard, claim.bytes);
+        responses.release(shard, claim.bytes);
         if tasks.is_empty() && !pending.is_cancelled {
             line.waiting.entry(shard).or_default().insert(id);
         } else {
-            self.finish(id, tasks, outbox);
+            self.finish(id, tasks, responses);
         }
         self.wake(channel);
         self.unblock(shard);
     }
 
-    fn finish(&mut self, id: u64, tasks: Vec<Task>, outbox: &mut Outbox) {
+    fn finish(&mut self, id: u64, tasks: Vec<Task>, responses: &mut Responses) {
         let Some(Pending { take: Take { shard, ticket, .. }, acked, .. }) = self.remove(id) else {
             return debug_assert!(false, "a take ends that is not pending");
         };
-        outbox.send(shard, Response::leased(ticket, acked, tasks));
+        responses.send(shard, Response::leased(ticket, acked, tasks));
     }
 
     fn remove(&mut self, id: u64) -> Option<Pending> {

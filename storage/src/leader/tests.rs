@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::Leader;
 use super::log_time::{DEADLINE_GAP_MS, HEARTBEAT_MS};
-use super::outbox::WINDOW;
+use super::responses::WINDOW;
 use crate::machine::Machine;
 use crate::machine::tests::{HISTORY, QUEUE, Rows, fails_with, messages, wanted};
 use crate::mutants::Mutant;
@@ -64,12 +64,12 @@ impl Node {
     }
 
     fn take(&mut self, shard: ShardAddr, ticket: u64, limit: u32, waits: bool) {
-        self.leader.on_request(shard, Request::Take { ticket, channel: CHANNEL, limit, lease_ms: None, waits });
+        self.leader.on_request(shard, samples::take(ticket, CHANNEL, limit, waits));
     }
 
     fn take_as(&mut self, worker: &str, shard: ShardAddr, ticket: u64, limit: u32, waits: bool) {
         let details = TakeDetails { worker: Some(worker.to_owned()), results: Vec::new() };
-        let take = Request::TakeWith { ticket, channel: CHANNEL, limit, lease_ms: None, waits, acks: None, details };
+        let take = Request::Take { ticket, channel: CHANNEL, limit, lease_ms: None, waits, acks: None, details };
         self.leader.on_request(shard, take);
     }
 
@@ -494,7 +494,7 @@ fn a_limit_that_is_lowered_and_raised_at_once_brings_no_message_back() {
     const COUNT: u64 = 20_000;
     for low in LOW_LIMITS {
         let mut node = Node::new();
-        node.leader.on_request(WRITER, Request::UseFormat6);
+        node.leader.on_request(WRITER, Request::UseFormat(6));
         node.append(messages(HISTORY, COUNT as usize, 10));
         node.settle();
         node.now += 100;
@@ -511,7 +511,7 @@ fn a_limit_that_is_lowered_and_raised_at_once_brings_no_message_back() {
 fn raise_in_format_5(low: Settings) {
     const COUNT: u64 = 20_000;
     let mut node = Node::new();
-    node.leader.on_request(WRITER, Request::UseFormat5);
+    node.leader.on_request(WRITER, Request::UseFormat(5));
     node.append(messages(HISTORY, COUNT as usize, 10));
     node.settle();
     node.now += 100;
@@ -554,7 +554,7 @@ fn the_test_of_raised_limits_catches_its_mutant() {
 fn a_raised_limit_does_not_show_the_rows_that_wait_for_their_deletion() {
     for (low, is_in_flight) in LOW_LIMITS.into_iter().flat_map(|low| [(low, false), (low, true)]) {
         let mut node = Node::new();
-        node.leader.on_request(WRITER, Request::UseFormat6);
+        node.leader.on_request(WRITER, Request::UseFormat(6));
         node.append(messages(low, 3, 10));
         node.settle();
         node.now += 100;

@@ -4,6 +4,7 @@
 //! is unrelated to the task groups of a queue (`GroupRun`).
 
 use super::entry::Effect;
+use super::features::Feature;
 use super::header::{Content, Header, Queue};
 use super::history::MESSAGE_CHARGE;
 use super::idempotency::KEY_CHARGE;
@@ -173,7 +174,9 @@ impl Header {
             .transpose()?;
         match self.check_keys(update, append.key, options, record.as_ref())? {
             Verdict::New => {}
-            Verdict::Stored(offset) if let (Content::Queue(queue), true) = (&self.content, update.has_format_8) => {
+            Verdict::Stored(offset)
+                if let (Content::Queue(queue), true) = (&self.content, update.has(Feature::Receipts)) =>
+            {
                 let group = GroupRun::expand(&options.groups).take(append.messages.len()).last().flatten();
                 let terms = if numbered.is_some() { None } else { queue.stored_terms(update, offset, group)? };
                 return Ok(Ok(Written::Repeated(update.cursor(offset), terms)));
@@ -186,8 +189,9 @@ impl Header {
         let key = if numbered.is_some() { None } else { append.key };
         let mut content = if self.content == Content::Empty { Content::new(append.settings) } else { self.content };
         let is_bare_close = append.closes && append.messages.len() == 1;
-        let has_receipts =
-            update.has_format_8 && (key.is_some() || !keys.is_empty()) && matches!(content, Content::Queue(_));
+        let has_receipts = update.has(Feature::Receipts)
+            && (key.is_some() || !keys.is_empty())
+            && matches!(content, Content::Queue(_));
         let receipts = if has_receipts { tasks.receipts(append.messages.len(), key.is_some()) } else { Vec::new() };
         let check_room = |charge: u64| {
             let header = Header { content, charged: self.charged, ..Header::default() };
@@ -246,7 +250,8 @@ impl Header {
 
     #[inline]
     pub(super) fn insert_key(&mut self, update: &mut Update, digest: u128, offset: u64) -> Result<()> {
-        let evicts_receipts = update.has_format_9 && self.queue_grouping().has_receipts;
+        let evicts_receipts =
+            update.has(Feature::ReceiptEviction) && self.queue().is_some_and(|queue| queue.has_receipts);
         if evicts_receipts && let Some(evicted) = self.keys.next_evicted(update)? {
             Queue::remove_receipt(update, evicted)?;
         }

@@ -4,6 +4,7 @@
 
 use super::append::Origin;
 use super::clock::after;
+use super::features::Feature;
 use super::header::{Content, Header, History, Queue};
 use super::keys::{Key, Space};
 use super::map::{Direction, Result};
@@ -12,9 +13,8 @@ use super::queue::{ErrorRoom, GroupId, Selection, Sweep};
 use super::sessions::Outcome;
 use super::spans::Spans;
 use super::update::{Update, effort};
-use super::wall_clock::Due;
 use super::{feeds, offsets};
-use crate::protocol::{CancelKey, Operation, Refusal, Settings, TaskList, Wait, Written};
+use crate::protocol::{CancelKey, Cancelled, Operation, Refusal, TaskList, Wait, Written};
 
 /// How long writes to a deleted channel are refused. By then, no shard has a pending write to it.
 pub(super) const DELETED_MS: u64 = 3_600_000;
@@ -44,7 +44,7 @@ impl Header {
                 if revision >= self.revision() {
                     let is_new_revision = revision > self.revision();
                     self.extension.get_or_insert_default().revision = revision;
-                    if update.has_format_5
+                    if update.has(Feature::HiddenMessages)
                         && let Content::History(history) = &mut self.content
                     {
                         record_removed(history, update)?;
@@ -59,66 +59,61 @@ impl Header {
                 self.join(group);
                 Ok(Ok(Written::Done))
             }
-            Operation::Ack(lease) => queue.ack(update, lease, None),
-            Operation::AckWithResult(lease, result) => queue.ack(update, lease, Some(&result)),
+            Operation::Ack(lease, result) => queue.ack(update, lease, result.as_ref()),
             Operation::Nack(nack) => {
                 let room = ErrorRoom::new(update, origin.room, origin.bytes_max, nack.quota)?;
                 queue.nack(update, nack, room)
             }
-            Operation::Pause(settings) => Ok(self.pause(update, settings, None)),
-            Operation::PauseFor { settings, duration_ms, time } => {
-                let end = update.wall_clock.due(Wait::For(duration_ms), time, update.now.time);
-                Ok(self.pause(update, settings, Some(end)))
+            Operation::Pause { settings, group, duration_ms, time } => {
+                // A queue can be paused before its first task.
+                self.content.initialize(settings);
+                let end = duration_ms.map(|millis| update.wall_clock.due(Wait::For(millis), time, update.now.time));
+                match (&mut self.content, group) {
+                    (Content::Queue(queue), Some(name)) => {
+                        return queue.pause_group(update, (GroupId::of(&name), Some(name)), end);
+                    }
+                    (Content::Queue(queue), None) => queue.pause(update, end),
+                    _ => {}
+                }
+                Ok(Ok(Written::Done))
             }
-            Operation::Resume => {
+            Operation::Resume(Some(group)) => queue.resume_group(update, GroupId::of(&group)).map(done),
+            Operation::Resume(None) => {
                 queue.resume(update);
                 Ok(Ok(Written::Done))
             }
             Operation::Run(task) => queue.run_now(update, task),
-            Operation::GiveBack { lease, delay_ms } => {
-                queue.give_back(update, lease, update.wall_clock.due_at(after(update.now.time, delay_ms)))
-            }
-            Operation::Postpone { lease, wait, time, pauses } => {
-                let due = update.wall_clock.due(wait, time, update.now.time);
-                let outcome = queue.give_back(update, lease, due)?;
-                if pauses && outcome.is_ok() {
-                    queue.pause(update, Some(due));
-                }
-                Ok(outcome)
-            }
-            Operation::PostponeGroup { lease, wait, time } => {
-                queue.give_back_and_pause_group(update, lease, update.wall_clock.due(wait, time, update.now.time))
-            }
-            Operation::PauseGroup { settings, group, duration_ms, time } => {
-                let end = duration_ms.map(|millis| update.wall_clock.due(Wait::For(millis), time, update.now.time));
-                self.pause_group(update, settings, &group, end)
-            }
-            Operation::ResumeGroup(group) => queue.resume_group(update, GroupId::of(&group)).map(done),
-            Operation::CancelWholeGroup { group, as_of, progress, key: None } => {
-                queue.cancel_whole_group(update, GroupId::of(&group), as_of, progress)
-            }
-            Operation::CancelWholeGroup { group, as_of, progress, key: Some(key) } => {
-                self.cancel_once(update, *key, |queue, update| {
-                    queue.cancel_whole_group(update, GroupId::of(&group), as_of, progress)
-                })
-            }
-            Operation::CancelAsOf { list, group, as_of, progress } => {
-                queue.sweep_as_of(update, Selection::new(list, group.as_deref()), Sweep::Discard, as_of, progress)
-            }
-            Operation::RetryAsOf { group, as_of, progress } => {
-                let selection = Selection::new(TaskList::Dead, group.as_deref());
-                queue.sweep_as_of(update, selection, Sweep::Retry, as_of, progress)
+            Operation::Release { lease, wait, time, pauses } => {
+                let due = match (wait, time) {
+                    (Wait::For(delay_ms), 0) => update.wall_clock.due_at(after(update.now.time, delay_ms)),
+                    _ => update.wall_clock.due(wait, time, update.now.time),
+                };
+                queue.release(update, lease, due, pauses)
             }
             Operation::Cancel(task) => queue.cancel(update, task),
-            Operation::CancelAll(list, progress) => queue.cancel_all(update, list.into(), progress),
-            Operation::CancelGroup(list, group, progress) => {
-                queue.cancel_all(update, Selection::new(list, Some(&group)), progress)
+            Operation::CancelAll { tasks: Cancelled::Listed(list, group), as_of, progress } => {
+                queue.sweep_list(update, Selection::new(list, group.as_deref()), Sweep::Discard, as_of, progress)
             }
-            Operation::RetryGroup(group, progress) => queue.retry_group(update, &group, progress),
+            Operation::CancelAll { tasks: Cancelled::Waiting(group, key), as_of, progress } => {
+                let step = |queue: &mut Queue, update: &mut Update| {
+                    queue.cancel_group(update, GroupId::of(&group), as_of, progress)
+                };
+                match key {
+                    Some(key) => self.cancel_once(update, *key, step),
+                    None => step(queue, update),
+                }
+            }
+            Operation::Retry { task: None, group, as_of, progress } => queue.sweep_list(
+                update,
+                Selection::new(TaskList::Dead, group.as_deref()),
+                Sweep::Retry,
+                as_of,
+                progress,
+            ),
             Operation::Reported(tasks) => queue.on_reported(update, &tasks).map(done),
             Operation::Extend { lease, lease_ms } => queue.extend(update, lease, lease_ms),
-            Operation::Release(leases) => queue.release(update, &leases).map(done),
-            Operation::Retry(task) => queue.sweep(update, Sweep::Retry, task),
+            Operation::Disconnect(leases) => queue.disconnect(update, &leases).map(done),
+            Operation::Retry { task, .. } => queue.sweep(update, Sweep::Retry, task),
             Operation::Discard(task) => queue.sweep(update, Sweep::Discard, task),
             Operation::SetOffset { consumer, offset } => offsets::set(update, consumer, offset.as_ref()).map(done),
             Operation::CloseIfEmpty if self.has_data() && !self.is_only_configured() => Ok(Err(Refusal::NotEmpty)),
@@ -126,6 +121,8 @@ impl Header {
                 let duration = if operation == Operation::Delete { DELETED_MS } else { CLOSED_MS };
                 self.content = Content::Deleted { until: after(update.now.time, duration) };
                 self.keys.clear(update)?;
+                // The steps of the purge count the channel's rows, so every replica must have the same ones.
+                update.census.flush(update.map)?;
                 self.extension = None;
                 update.charged = 0;
                 *update.spans = Spans::default();
@@ -151,29 +148,6 @@ impl Header {
             self.insert_key(update, digest, self.last())?;
         }
         Ok(outcome)
-    }
-
-    fn pause(&mut self, update: &mut Update, settings: Settings, end: Option<Due>) -> Outcome {
-        // A queue can be paused before its first task.
-        self.content.initialize(settings);
-        if let Content::Queue(queue) = &mut self.content {
-            queue.pause(update, end);
-        }
-        Ok(Written::Done)
-    }
-
-    fn pause_group(
-        &mut self,
-        update: &mut Update,
-        settings: Settings,
-        group: &str,
-        end: Option<Due>,
-    ) -> Result<Outcome> {
-        if self.content == Content::Empty {
-            self.content = Content::new(settings);
-        }
-        let Content::Queue(queue) = &mut self.content else { return Ok(Ok(Written::Done)) };
-        queue.pause_group(update, (GroupId::of(group), Some(group.to_owned())), end)
     }
 
     /// Does a step of the work that is due, and sets the timer for the rest.

@@ -57,7 +57,7 @@ pub(super) fn renew_all(map: &dyn Map, now: Moment, command: &mut Command) -> Re
     let renew = |channel, cursor: &mut Cursor| renew(map, channel, now, *cursor).map(|current| *cursor = current);
     let (channel, operation) = match command {
         Command::Write { write: Write { channel, operation, .. }, .. } => (*channel, operation),
-        Command::AckAndLease { channel, acks, .. } | Command::LeaseWith { channel, acks: Some(acks), .. } => {
+        Command::Lease { channel, acks: Some(acks), .. } => {
             return acks.iter_mut().try_for_each(|lease| renew(*channel, &mut lease.task));
         }
         _ => return Ok(()),
@@ -65,9 +65,9 @@ pub(super) fn renew_all(map: &dyn Map, now: Moment, command: &mut Command) -> Re
     match operation {
         Operation::Cancel(task)
         | Operation::Run(task)
-        | Operation::Retry(Some(task))
+        | Operation::Retry { task: Some(task), .. }
         | Operation::Discard(Some(task)) => renew(channel, task),
-        Operation::Release(leases) => leases.iter_mut().try_for_each(|lease| renew(channel, &mut lease.task)),
+        Operation::Disconnect(leases) => leases.iter_mut().try_for_each(|lease| renew(channel, &mut lease.task)),
         Operation::Reported(tasks) => tasks.iter_mut().try_for_each(|(task, _)| renew(channel, task)),
         Operation::Copied(sources) => sources.iter_mut().try_for_each(|(source, cursor)| renew(*source, cursor)),
         _ => operation.lease_mut().map_or(Ok(()), |lease| renew(channel, &mut lease.task)),

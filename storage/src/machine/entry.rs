@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{ClockReading, StoreError};
+use crate::protocol::encoding::table::layouts;
 use crate::protocol::{
     self, ChannelKey, Cursor, Lease, LeaseKey, Messages, Publisher, Refusal, ShardAddr, TakeDetails, Task, Write,
     Written,
@@ -23,39 +24,14 @@ pub(crate) enum Entry<C = Vec<Command>> {
     Generation(u64),
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Command {
     Write {
         from: ShardAddr,
         write: Write,
     },
-    /// Leases up to `limit` ready tasks. Only the leader that proposed it knows who gets them.
+    /// Acknowledges any `acks`, and then leases up to `limit` ready tasks. Only the leader that proposed it knows who gets them.
     Lease {
-        id: u64,
-        channel: ChannelKey,
-        limit: u32,
-        lease_ms: Option<u64>,
-    },
-    /// Sets the key for all later leases, unless there is one. The store then has format 2.
-    SetLeaseKey(LeaseKey),
-    /// Switches the store to format 3.
-    UseFormat3,
-    /// Switches the store to format 4, which includes format 3.
-    UseFormat4,
-    /// Acknowledges tasks, and then does the same as `Lease`.
-    AckAndLease {
-        id: u64,
-        channel: ChannelKey,
-        acks: Vec<Lease>,
-        limit: u32,
-        lease_ms: Option<u64>,
-    },
-    /// Switches the store to format 5, which includes the earlier formats.
-    UseFormat5,
-    /// Sets the milliseconds since 1970 at which log time was 0, had it never stood still. This and the next command need format 5.
-    SetClockOffset(u64),
-    /// Like `AckAndLease` if it has `acks`, and otherwise like `Lease`.
-    LeaseWith {
         id: u64,
         channel: ChannelKey,
         acks: Option<Vec<Lease>>,
@@ -63,14 +39,40 @@ pub(crate) enum Command {
         lease_ms: Option<u64>,
         details: TakeDetails,
     },
-    /// Switches the store to format 6, which includes the earlier formats.
-    UseFormat6,
-    /// Switches the store to format 7, which includes the earlier formats, and sets its wall clock if the leader knows the time.
+    /// Sets the key for all later leases, unless there is one.
+    SetLeaseKey(LeaseKey),
+    /// Switches the store to a format from 3 on, which includes the earlier ones. `SetClock` does that for format 7.
+    UseFormat(u32),
+    /// Sets the milliseconds since 1970 at which log time was 0, had it never stood still.
+    SetClockOffset(u64),
+    /// Sets the wall clock, if the leader knows the time.
     SetClock(Option<ClockReading>),
-    /// Switches the store to format 8, which includes the earlier formats.
-    UseFormat8,
-    /// Switches the store to format 9, which includes the earlier formats.
-    UseFormat9,
+}
+
+layouts! { Command:
+    Write(from, write) => [Command::Write { from, write }];
+    Lease(id, channel, limit, lease_ms) if given.is_empty() =>
+        [Command::Lease { id, channel, acks: None, limit, lease_ms, details: any!(given => TakeDetails::default()) }];
+    SetLeaseKey @ 2 (key) => [Command::SetLeaseKey(key)];
+    UseFormat3 @ 3 () => [Command::UseFormat(any!(0..=3 => 3))];
+    UseFormat4 @ 4 () => [Command::UseFormat(4)];
+    AckAndLease(id, channel, acks, limit, lease_ms) if given.is_empty() =>
+        [Command::Lease { id, channel, acks: Some(acks), limit, lease_ms, details: any!(given => TakeDetails::default()) }];
+    UseFormat5 @ 5 () => [Command::UseFormat(5)];
+    SetClockOffset @ 5 (offset) => [Command::SetClockOffset(offset)];
+    LeaseWithDetails @ 5 (id, channel, acks, limit, lease_ms, details) => [Command::Lease { id, channel, acks, limit, lease_ms, details }];
+    UseFormat6 @ 6 () => [Command::UseFormat(6)];
+    SetClock @ 7 (reading) => [Command::SetClock(reading)];
+    UseFormat8 @ 8 () => [Command::UseFormat(any!(7..=8 => 8))];
+    UseFormat9 @ 9 () => [Command::UseFormat(any!(9.. => 9))];
+}
+
+impl Command {
+    /// Returns the storage format to which applying it switches an older store.
+    #[inline]
+    pub(super) fn format(&self) -> u32 {
+        if let Command::Write { write, .. } = self { write.operation.format() } else { Layout::of(self).format() }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -93,7 +95,7 @@ pub(crate) enum Effect {
         id: u64,
         tasks: Vec<Task>,
     },
-    /// The results of the acks of [`Command::AckAndLease`]. `Leased` follows.
+    /// The results of the acks of [`Command::Lease`]. `Leased` follows.
     Acked {
         id: u64,
         results: Vec<Result<(), Refusal>>,

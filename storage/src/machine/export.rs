@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::header::{Content, QueueTracking};
+use super::header::Content;
 use super::keys::Space;
 use super::map::Result;
 use super::summary::Summary;
@@ -48,6 +48,6 @@ impl Export {
 fn without_records(key: &[u8], value: Blob) -> Result<Blob> {
     let (mut header, key_log) = header_row::decode(key, &value.0)?;
     let Content::Queue(queue) = &mut header.content else { return Ok(value) };
-    queue.tracking = QueueTracking::default();
+    (queue.keep_ms, queue.oldest_record, queue.progressed_at, queue.failures) = Default::default();
     Ok(Blob(header_row::encode(key, &header, &key_log)?.into()))
 }

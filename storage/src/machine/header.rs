@@ -1,7 +1,6 @@
 //! The *header* of a durable channel: its settings, counters and timer, without its messages or tasks.
 //!
-//! A *charge* is the number of bytes that count against the storage limits. The numbered *formats* are versions of the stored layout, which
-//! the parent module lists.
+//! A *charge* is the number of bytes that count against the storage limits. `header_row` stores the fields that serde skips here.
 
 use std::num::NonZeroU32;
 
@@ -12,7 +11,7 @@ use super::failure_streak::FailureStreak;
 use super::rows;
 use super::throttle::Throttle;
 use super::wall_clock::{Due, WallClock};
-use crate::protocol::{Kind, QueueCounts, QueueOptions, QueueSettings, QueueTotals, Settings, Size};
+use crate::protocol::{Kind, QueueCounts, QueueOptions, QueueTotals, Settings, Size};
 
 /// What a channel is charged for its header and its timer.
 const CHANNEL_CHARGE: u64 = 192;
@@ -73,12 +72,12 @@ pub(super) struct History {
     pub(super) bytes_trimmed: u64,
     /// Whether the row at `last` is the end of the stream.
     pub(super) is_closed: bool,
-    /// Earlier settings have removed the messages up to this offset, and some of their rows remain. Otherwise it is 0. Format 5 stores
-    /// it after the header.
+    /// Earlier settings have removed the messages up to this offset, and some of their rows remain. Otherwise it is 0.
     #[serde(skip)]
     pub(super) removed: u64,
 }
 
+/// It uses 0 rather than options where it can, because every write copies and compares it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(super) struct Queue {
     pub(super) size_max: u64,
@@ -98,53 +97,71 @@ pub(super) struct Queue {
     pub(super) sequence: u64,
     /// Increases when all dead letters are retried or discarded. Those of earlier epochs no longer count, although their rows may remain.
     pub(super) dead_epoch: u64,
-    /// Further state of the queue. It is stored after the header, unless it has its default value.
-    #[serde(skip)]
-    pub(super) extra: QueueExtra,
-    /// Like `extra`, the controls are stored after the header.
-    #[serde(skip)]
-    pub(super) controls: QueueControls,
-    /// Also stored after the header.
-    #[serde(skip)]
-    pub(super) tracking: QueueTracking,
-    /// Also stored after the header.
-    #[serde(skip)]
-    pub(super) sharing: QueueSharing,
-    /// Also stored after the header.
-    #[serde(skip)]
-    pub(super) grouping: QueueGrouping,
-}
 
-/// The part of a queue that format 7 has added. It uses 0 rather than options, because every write copies and compares it.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub(super) struct QueueSharing {
-    /// Nothing is due on the wall clock before this time in milliseconds since 1970. It is 0 if nothing waits for that clock.
-    pub(super) alarm: u64,
+    #[serde(skip)]
+    pub(super) options: QueueOptions,
+    #[serde(skip)]
+    pub(super) blocked: u64,
+    /// The number of dead letters that have yet to be reported to another channel.
+    #[serde(skip)]
+    pub(super) unreported: u64,
+    /// Whether new leases get a sequence number even without `Feature::EntrySequences`, because a cancellation is under way.
+    #[serde(skip)]
+    pub(super) numbers_leases: bool,
+
+    #[serde(skip)]
+    pub(super) throttle: Throttle,
+    #[serde(skip)]
     pub(super) pause_ends: PauseEnds,
+    /// Nothing is due on the wall clock before this time in milliseconds since 1970. It is 0 if nothing waits for that clock.
+    #[serde(skip)]
+    pub(super) alarm: u64,
+
+    #[serde(skip)]
+    pub(super) totals: QueueTotals,
+    /// The log time of the last lease, success or resume.
+    #[serde(skip)]
+    pub(super) progressed_at: u64,
+    #[serde(skip)]
+    pub(super) failures: FailureStreak,
+
+    /// How long the records of finished tasks are kept, or 0 if there are none.
+    #[serde(skip)]
+    pub(super) keep_ms: u32,
+    /// Present while the queue may have records. None of them is from before this log time.
+    #[serde(skip)]
+    pub(super) oldest_record: Option<u64>,
+    /// Whether the queue may have rows of `queue/receipts`.
+    #[serde(skip)]
+    pub(super) has_receipts: bool,
+
     /// It never changes. See `queue/unordered`.
+    #[serde(skip)]
     pub(super) is_unordered: bool,
     /// In an unordered queue, the round of the last task that was leased.
+    #[serde(skip)]
     pub(super) round: u64,
-    pub(super) group_size: Option<NonZeroU32>,
-    /// The tasks from this offset on count towards the sizes of their groups. It is 0 until the queue has had a `group_size`. A complete
-    /// census replaces these sizes.
-    pub(super) counted_from: u64,
-}
+    /// The number of tasks in the rank index. See `queue/priorities`.
+    #[serde(skip)]
+    pub(super) ranked: u32,
+    /// The number of tasks with a negative priority.
+    #[serde(skip)]
+    pub(super) negative: u32,
 
-/// The part of a queue that format 8 has added.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub(super) struct QueueGrouping {
-    /// The first offset that was added in format 8, or will be. It is 0 until the queue has started its census.
+    #[serde(skip)]
+    pub(super) group_size: Option<NonZeroU32>,
+    /// It includes the groups whose tasks are still returning from a pause.
+    #[serde(skip)]
+    pub(super) paused_groups: u32,
+    /// The first offset that was added after the start of the census, or will be. It is 0 until that start.
+    #[serde(skip)]
     pub(super) first_offset: u64,
     /// The tasks from this offset on are in the census. See `queue/census`.
+    #[serde(skip)]
     pub(super) census_from: u64,
-    /// The number of tasks in the rank index, and of those with a negative priority. See `queue/priorities`.
-    pub(super) ranked: u32,
-    pub(super) negative: u32,
-    /// It includes the groups whose tasks are still returning from a pause.
-    pub(super) paused_groups: u32,
-    /// Whether the queue may have rows of `queue/receipts`.
-    pub(super) has_receipts: bool,
+    /// The same for the counts that precede a complete census. It is 0 until the queue has had a `group_size`.
+    #[serde(skip)]
+    pub(super) counted_from: u64,
 }
 
 /// The latest [`Due`] of a timed pause on each of the two clocks, or 0. Which of them comes later depends on the steps of the wall clock,
@@ -175,41 +192,8 @@ impl PauseEnds {
 
 impl Queue {
     pub(super) fn keeps_records(&self) -> bool {
-        self.tracking.keep_ms > 0
+        self.keep_ms > 0
     }
-}
-
-/// The part of a queue that formats 5 and 6 have added.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub(super) struct QueueTracking {
-    /// How long the records of finished tasks are kept, or 0 if there are none.
-    pub(super) keep_ms: u32,
-    /// Present while the queue may have records. None of them is from before this log time.
-    pub(super) oldest_record: Option<u64>,
-    /// The log time of the last lease, success or resume.
-    pub(super) progressed_at: u64,
-    /// Format 6 stores it after the other fields.
-    #[serde(skip)]
-    pub(super) failures: FailureStreak,
-}
-
-/// The part of a queue that format 4 has added.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub(super) struct QueueControls {
-    pub(super) throttle: Throttle,
-    pub(super) totals: QueueTotals,
-}
-
-/// The part of a queue that format 1 lacks.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
-pub(super) struct QueueExtra {
-    pub(super) options: QueueOptions,
-    pub(super) blocked: u64,
-    /// The number of dead letters that have yet to be reported to another channel.
-    pub(super) unreported: u64,
-    /// Whether new leases get a sequence number, as all do from format 8 on. A cancellation of many tasks uses it to spare those that were
-    /// leased after it began.
-    pub(super) numbers_leases: bool,
 }
 
 impl Content {
@@ -220,31 +204,17 @@ impl Content {
             (Content::History(old), Content::History(History { size_max, bytes_max, ttl_ms, .. })) => {
                 *old = History { size_max, bytes_max, ttl_ms, ..*old };
             }
-            (
-                Content::Queue(old),
-                Content::Queue(Queue {
-                    size_max,
-                    bytes_max,
-                    lease_ms,
-                    attempts_max,
-                    backoff_ms,
-                    extra,
-                    controls,
-                    tracking,
-                    sharing,
-                    ..
-                }),
-            ) => {
-                *old = Queue { size_max, bytes_max, lease_ms, attempts_max, backoff_ms, ..*old };
-                old.extra.options.report_as = extra.options.report_as;
-                old.controls.throttle.set_limits(controls.throttle.limits());
-                old.sharing.group_size = sharing.group_size;
-                if sharing.group_size.is_some() && old.sharing.counted_from == 0 {
-                    old.sharing.counted_from = old.last + 1;
+            (Content::Queue(old), Content::Queue(new)) => {
+                let Queue { size_max, bytes_max, lease_ms, attempts_max, backoff_ms, group_size, .. } = new;
+                *old = Queue { size_max, bytes_max, lease_ms, attempts_max, backoff_ms, group_size, ..*old };
+                old.options.report_as = new.options.report_as;
+                old.throttle.set_limits(new.throttle.limits());
+                if group_size.is_some() && old.counted_from == 0 {
+                    old.counted_from = old.last + 1;
                 }
                 // An entry from the upgrade to format 5 can have the same revision without `keep`.
-                if is_new_revision || tracking.keep_ms > 0 {
-                    old.tracking.keep_ms = tracking.keep_ms;
+                if is_new_revision || new.keeps_records() {
+                    old.keep_ms = new.keep_ms;
                 }
             }
             _ => {}
@@ -259,14 +229,20 @@ impl Content {
             }
             Kind::Queue(settings) => settings,
         };
-        let QueueSettings { attempts: attempts_max, is_unordered, group_size, .. } = settings;
-        let (lease_ms, backoff_ms) = (settings.lease_ms.into(), settings.backoff_ms.into());
-        let mut queue = Queue { size_max, bytes_max, lease_ms, attempts_max, backoff_ms, ..Queue::default() };
-        queue.extra.options = settings.options();
-        queue.tracking.keep_ms = settings.keep_ms;
-        queue.controls.throttle.set_limits(settings.limits);
-        queue.sharing =
-            QueueSharing { is_unordered, group_size, counted_from: group_size.is_some().into(), ..queue.sharing };
+        let mut queue = Queue {
+            size_max,
+            bytes_max,
+            lease_ms: settings.lease_ms.into(),
+            attempts_max: settings.attempts,
+            backoff_ms: settings.backoff_ms.into(),
+            options: settings.options(),
+            keep_ms: settings.keep_ms,
+            is_unordered: settings.is_unordered,
+            group_size: settings.group_size,
+            counted_from: settings.group_size.is_some().into(),
+            ..Queue::default()
+        };
+        queue.throttle.set_limits(settings.limits);
         Content::Queue(queue)
     }
 
@@ -289,8 +265,8 @@ impl Header {
 
     /// Whether the channel has nothing but settings.
     pub(super) fn is_only_configured(&self) -> bool {
-        let is_configured = self.revision() > 0 || self.queue_tracking().keep_ms > 0;
-        let is_paused = self.queue_controls().throttle.is_paused() || self.queue_grouping().paused_groups > 0;
+        let is_configured = self.revision() > 0 || self.queue().is_some_and(Queue::keeps_records);
+        let is_paused = self.queue().is_some_and(|queue| queue.throttle.is_paused() || queue.paused_groups > 0);
         is_configured && self.last() == 0 && self.charged == 0 && !is_paused
     }
 
@@ -327,30 +303,13 @@ impl Header {
         }
     }
 
-    pub(super) fn queue_extra(&self) -> QueueExtra {
-        if let Content::Queue(queue) = &self.content { queue.extra } else { QueueExtra::default() }
-    }
-
-    pub(super) fn queue_controls(&self) -> QueueControls {
-        if let Content::Queue(queue) = &self.content { queue.controls } else { QueueControls::default() }
-    }
-
-    pub(super) fn queue_tracking(&self) -> QueueTracking {
-        if let Content::Queue(queue) = &self.content { queue.tracking } else { QueueTracking::default() }
-    }
-
-    pub(super) fn queue_sharing(&self) -> QueueSharing {
-        if let Content::Queue(queue) = &self.content { queue.sharing } else { QueueSharing::default() }
-    }
-
-    pub(super) fn queue_grouping(&self) -> QueueGrouping {
-        if let Content::Queue(queue) = &self.content { queue.grouping } else { QueueGrouping::default() }
+    pub(super) fn queue(&self) -> Option<&Queue> {
+        if let Content::Queue(queue) = &self.content { Some(queue) } else { None }
     }
 
     /// The channel's entry in the index of alarms.
     pub(super) fn alarm(&self) -> Option<Moment> {
-        let Content::Queue(Queue { sharing, .. }) = &self.content else { return None };
-        (sharing.alarm > 0).then_some(Moment { generation: 0, time: sharing.alarm })
+        self.queue().filter(|queue| queue.alarm > 0).map(|queue| Moment { generation: 0, time: queue.alarm })
     }
 
     /// See [`History::removed`].
@@ -360,14 +319,10 @@ impl Header {
 
     /// The label under which its dead letters wait to be reported, if any do.
     pub(super) fn unreported_label(&self) -> Option<u128> {
-        let Content::Queue(Queue { extra, .. }) = &self.content else { return None };
-        extra.options.report_as.filter(|_| extra.unreported > 0)
+        self.queue().filter(|queue| queue.unreported > 0)?.options.report_as
     }
 
     pub(super) fn counts(&self) -> QueueCounts {
-        match self.content {
-            Content::Queue(queue) => queue.counts,
-            _ => QueueCounts::default(),
-        }
+        self.queue().map(|queue| queue.counts).unwrap_or_default()
     }
 }

@@ -9,6 +9,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use super::clock::after;
+use super::features::Feature;
 use super::header::History;
 use super::keys::{self, Key, Table};
 use super::map::{Direction, Map, Result};
@@ -103,7 +104,7 @@ impl History {
         log_time: u64,
     ) -> Result<()> {
         let time = append.time;
-        let keeps_spans = update.has_format_3 && Spans::can_cover(self.size_max);
+        let keeps_spans = update.has(Feature::Spans) && Spans::can_cover(self.size_max);
         for (number, message) in (1..).zip(&append.messages) {
             self.is_closed = append.closes && number == append.messages.len();
             let size = if self.is_closed { 0 } else { message.size };
@@ -121,7 +122,7 @@ impl History {
             update.budget += effort(message.frame.0.len());
         }
         update.wake_at(self.trim_time(log_time));
-        if update.has_format_3 {
+        if update.has(Feature::Spans) {
             self.trim_spans(update)?;
         }
         if self.is_closed || self.has_batch_to_trim() {

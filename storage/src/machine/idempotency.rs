@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::clock::after;
+use super::features::Feature;
 use super::header::KeyWindow;
 use super::key_log::LoggedKey;
 use super::keys::{Key, Table};
@@ -101,7 +102,7 @@ impl KeyWindow {
     /// Like [`KeyWindow::insert`], for a key that lasts this long. It must not expire before an earlier one.
     pub(super) fn insert_for(&mut self, update: &mut Update, digest: u128, offset: u64, millis: u64) -> Result<()> {
         let logged = LoggedKey { digest: digest.to_le_bytes(), offset, expires: after(update.now.time, millis) };
-        if update.has_format_3 {
+        if update.has(Feature::KeyLog) {
             update.key_log.push(update.map, update.channel, logged)?;
         } else {
             for (key, value) in separate_rows(update.channel, self.next, logged)? {

@@ -8,20 +8,7 @@
 //!
 //! Postcard identifies fields and variants by position, so the types named here only ever gain variants at the end.
 //!
-//! | Format | Starts with | Adds |
-//! |---|---|---|
-//! | 1 | An empty store | Histories and work queues |
-//! | 2 | The key that signs leases | Task groups, errors, unreported dead letters, feeds, and further fields of a task |
-//! | 3 | `Command::UseFormat3` | A compact log of idempotency keys (`key_log`). An append trims a history by cached byte totals (`spans`). |
-//! | 4 | `Command::UseFormat4`, or the first operation that needs it | Schedules, and a queue's *controls*: its pause, limits and totals |
-//! | 5 | `Command::UseFormat5`, or the first operation that needs it | Schedules outside their queues, the records of finished tasks, the wall clock, and whether a task's previous lease was lost |
-//! | 6 | `Command::UseFormat6` | The record of a finished task replaces older ones even if the records exceed their room. An append of tasks with differing delays needs this format, but writes the same rows as single appends. |
-//! | 7 | `Command::SetClock`, or the first operation that needs it | Delays and pauses on the wall clock, unordered queues, the sizes of groups, and stored schedules |
-//! | 8 | `Command::UseFormat8`, or the first operation that needs it | The census of groups, their pauses and their limit in bytes, priorities, superseded tasks, the turns of owners, the receipts of repeats, and the quotas of schedules |
-//! | 9 | `Command::UseFormat9` | A task that has started outlives a replacement and the cancellation of its group. A group keeps its turns after a short pause, and a receipt is evicted with its key. |
-//!
-//! A format extends an existing row only by optional last fields. Shards request format 6, and the later formats once they are needed.
-//! The rules of the earlier formats remain, because replicas replay a log from different checkpoints and must reach identical rows.
+//! A format extends an existing row only by optional last fields. `features` says what each format has added.
 //!
 //! *Log time* is the replicated clock in the entries. A *generation* ends with each recovery of the store, which ends all leases.
 //!
@@ -35,7 +22,7 @@
 //! |---|---|---|
 //! | 1 | `summary::Summary`: format version, log time, generation, totals, lease key | |
 //! | 2, session, shard | `sessions::Session`: the results that a shard may ask for again | |
-//! | 3, channel | `header_row::Stored`: the header, the end of the key log, and a queue's controls | |
+//! | 3, channel | `header_row::Decoded`: the header, and the end of the key log | |
 //! | 4, generation, time, channel | none: the channel's timer | |
 //! | 5, channel, 0, offset | `history::MessageRow` | frame |
 //! | 5, channel, 1, digest | `idempotency::KeyRow`: keys from before format 3 | |
@@ -54,8 +41,8 @@
 //! | 5, channel, 14, offset | offset: dead letters that have not been reported | |
 //! | 5, channel, 15, generation | the last offset that has survived a restore or a recovery: see `earlier_logs` | |
 //! | 5, channel, 16, digest | `queue::schedules::ScheduleRow` | |
-//! | 5, channel, 17, digest | the number of a group's tasks: see `queue::group_sizes` | |
-//! | 5, channel, 18, digest | `queue::census::GroupTotals` | |
+//! | 5, channel, 17, digest | the number of a group's tasks: see `queue::census::older_tasks` | |
+//! | 5, channel, 18, digest | `queue::census::totals::GroupTotals` | |
 //! | 5, channel, 19, digest, offset | none: the tasks of a group | |
 //! | 5, channel, 20, inverted size, digest | none: the groups, largest first | |
 //! | 5, channel, 21, digest | `queue::group_pauses::PauseRow` | |
@@ -85,7 +72,8 @@
 //! | 23, time, digest | a stored schedule's name, by its next and by its last offer | |
 //! | 31 | the first channel that may have yet to start its census | |
 //!
-//! The rows that start with 1, 2, 3, 9 and 15 change with almost every write, so they are kept in memory and written by `flush`.
+//! The rows that start with 1, 2, 3, 9 and 15, and those of the census, change with almost every write. They are kept in memory and written by
+//! `flush`.
 //!
 //! Each message, task, idempotency key, webhook position and channel is *charged* its raw bytes plus a fixed amount for its
 //! keys and records. `WRS_MAX_STORAGE` limits the sum.
@@ -98,6 +86,7 @@ mod earlier_logs;
 mod entry;
 mod export;
 mod failure_streak;
+mod features;
 mod feeds;
 mod groups;
 mod header;
@@ -130,6 +119,7 @@ mod wall_clock;
 
 pub(crate) use entry::{Command, Effect, Entry, generation_entry};
 pub(crate) use export::Export;
+pub(crate) use features::Feature;
 pub(crate) use keys::{KeyBytes, check_key};
 pub(crate) use map::{Direction, Map, StoreError};
 pub(crate) use page::page_bytes;
@@ -141,5 +131,5 @@ pub(crate) use sessions::is_session_row;
 pub(crate) use state::{Backlog, Machine};
 #[cfg(test)]
 pub(crate) use summary::Totals;
-pub(crate) use summary::{FORMAT_7, check_format};
+pub(crate) use summary::check_format;
 pub(crate) use wall_clock::ClockReading;

@@ -9,18 +9,17 @@ use super::append::Origin;
 use super::cache::{CHANNEL_BYTES_MAX, Channel, HeaderCache};
 use super::clock::Moment;
 use super::entry::{Command, Effect, Entry};
+use super::features::Feature;
 use super::header::{Content, Header, History};
 use super::keys::Space;
 use super::map::{Map, Result, StoreError};
 use super::page::{Reader, page_bytes};
 use super::publishers::{PUBLISHER_BYTES_MAX, Publishers};
-use super::queue::ScheduleImport;
+use super::queue::{CensusCache, ScheduleImport};
 use super::removals::MergedRemovals;
 use super::serials::Serials;
 use super::sessions::{Admission, Outcome, Sessions};
-use super::summary::{
-    FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6, FORMAT_7, FORMAT_8, FORMAT_9, FORMAT_WITH_KEY, Summary, Totals,
-};
+use super::summary::{Summary, Totals};
 use super::task_records::{StoreUsage, TaskRecords};
 use super::timers::Timers;
 use super::update::{Update, step_rows};
@@ -46,17 +45,22 @@ const TIMER_ROWS: usize = 4;
 /// The most uncopied messages of one source channel that a feed gets at a time, so that its other sources are not starved.
 const WAITING_PER_SOURCE: u64 = 1_024;
 
-/// The memory of the machine's caches.
+/// The limits of the machine's caches.
 #[derive(Clone, Copy)]
 pub(super) struct CacheSizes {
     channel_bytes: usize,
     publisher_bytes: usize,
+    census_rows: usize,
 }
 
 impl CacheSizes {
-    pub(super) const FULL: Self = CacheSizes { channel_bytes: CHANNEL_BYTES_MAX, publisher_bytes: PUBLISHER_BYTES_MAX };
+    pub(super) const FULL: Self = CacheSizes {
+        channel_bytes: CHANNEL_BYTES_MAX,
+        publisher_bytes: PUBLISHER_BYTES_MAX,
+        census_rows: CensusCache::ROWS_MAX,
+    };
     /// Tests use few channels and publishers, and must evict too.
-    const SMALL: Self = CacheSizes { channel_bytes: 1_400, publisher_bytes: 500 };
+    const SMALL: Self = CacheSizes { channel_bytes: 1_400, publisher_bytes: 500, census_rows: 12 };
 }
 
 /// The sender of a write, and the limit for the stored bytes in its entry.
@@ -73,6 +77,7 @@ pub(crate) struct Machine {
     serials: Option<Serials>,
     format: u32,
     headers: HeaderCache,
+    census: CensusCache,
     publishers: Publishers,
     sessions: Sessions,
     timers: Timers,
@@ -101,6 +106,7 @@ impl Machine {
             serials: lease_key.map(Serials::new),
             format,
             headers: HeaderCache::new(sizes.channel_bytes),
+            census: CensusCache::new(sizes.census_rows),
             publishers: Publishers::new(sizes.publisher_bytes),
             sessions,
             timers,
@@ -116,6 +122,7 @@ impl Machine {
     /// Writes what is only in memory to the map. This must precede each checkpoint and snapshot.
     pub(crate) fn flush(&mut self, map: &mut dyn Map) -> Result<()> {
         self.headers.flush(map, self.now.time)?;
+        self.census.flush(map)?;
         self.publishers.flush(map, self.now.time)?;
         self.sessions.flush(map)?;
         self.task_records.flush(map)?;
@@ -156,45 +163,38 @@ impl Machine {
         bytes_max: u64,
         effects: &mut Vec<Effect>,
     ) -> Result<()> {
+        self.use_format(map, command.format())?;
         match command {
             Command::Write { from, write } => self.write(map, from, write, bytes_max, effects)?,
-            Command::Lease { id, channel, limit, lease_ms } => {
-                let tasks = self.lease(map, channel, limit, lease_ms, None, effects)?;
-                effects.push(Effect::Leased { id, tasks });
-            }
-            Command::AckAndLease { id, channel, acks, limit, lease_ms } => {
-                let results = self.ack_all(map, channel, &acks, &[], effects)?;
-                let tasks = self.lease(map, channel, limit, lease_ms, None, effects)?;
-                effects.extend([Effect::Acked { id, results }, Effect::Leased { id, tasks }]);
-            }
-            Command::LeaseWith { id, channel, acks, limit, lease_ms, details } => {
-                self.format = self.format.max(FORMAT_5);
+            Command::Lease { id, channel, acks, limit, lease_ms, details } => {
                 let results =
                     acks.map(|acks| self.ack_all(map, channel, &acks, &details.results, effects)).transpose()?;
                 let tasks = self.lease(map, channel, limit, lease_ms, details.worker.as_deref(), effects)?;
                 effects.extend(results.map(|results| Effect::Acked { id, results }));
                 effects.push(Effect::Leased { id, tasks });
             }
-            Command::SetClockOffset(offset) => {
-                self.format = self.format.max(FORMAT_5);
-                self.wall_clock.set_offset(map, offset)?;
-            }
-            Command::SetLeaseKey(key) => {
-                self.serials.get_or_insert_with(|| Serials::new(key));
-                self.format = self.format.max(FORMAT_WITH_KEY);
-            }
-            Command::UseFormat3 => self.format = self.format.max(FORMAT_3),
-            Command::UseFormat4 => self.format = self.format.max(FORMAT_4),
-            Command::UseFormat5 => self.format = self.format.max(FORMAT_5),
-            Command::UseFormat6 => self.format = self.format.max(FORMAT_6),
+            Command::SetClockOffset(offset) => self.wall_clock.set_offset(map, offset)?,
+            Command::SetLeaseKey(key) => _ = self.serials.get_or_insert_with(|| Serials::new(key)),
             Command::SetClock(reading) => self.set_clock(map, reading)?,
-            Command::UseFormat8 => self.use_format_8(map)?,
-            Command::UseFormat9 => {
-                self.use_format_8(map)?;
-                self.format = FORMAT_9;
-            }
+            Command::UseFormat(_) => {}
         }
         Ok(())
+    }
+
+    fn has(&self, feature: Feature) -> bool {
+        feature.is_in(self.format)
+    }
+
+    /// Switches to a format, unless the store has it or a later one.
+    #[inline]
+    fn use_format(&mut self, map: &mut dyn Map, format: u32) -> Result<()> {
+        let old = self.format;
+        let is_new = |feature: Feature| feature.is_in(format) && !feature.is_in(old);
+        self.format = old.max(format);
+        if is_new(Feature::WallClock) || is_new(Feature::Census) {
+            self.set_clock(map, None)?;
+        }
+        if is_new(Feature::Census) { self.start_census(map) } else { Ok(()) }
     }
 
     /// Advances log time, and does one step of the work that is due.
@@ -218,7 +218,7 @@ impl Machine {
                 Ok(update.budget.saturating_sub(TIMER_ROWS))
             })?;
         }
-        if self.format >= FORMAT_7 { self.fire_alarms(map, effects) } else { Ok(()) }
+        if self.has(Feature::WallClock) { self.fire_alarms(map, effects) } else { Ok(()) }
     }
 
     fn write(
@@ -231,13 +231,6 @@ impl Machine {
     ) -> Result<()> {
         let admission = self.sessions.admit(from, &write, self.now.time);
         let Write { number, channel, operation, .. } = write;
-        if self.format < FORMAT_8 {
-            match operation.format() {
-                FORMAT_8 => self.use_format_8(map)?,
-                FORMAT_7 if self.format < FORMAT_7 => self.set_clock(map, None)?,
-                format => self.format = self.format.max(format),
-            }
-        }
         let lease = operation.lease();
         let task = if let Operation::Cancel(task) | Operation::Run(task) = operation { Some(task) } else { None };
         let result = match admission {
@@ -361,12 +354,8 @@ impl Machine {
                 channel,
                 now: self.now,
                 serials: self.serials.as_ref(),
-                has_format_3: self.format >= FORMAT_3,
-                has_format_4: self.format >= FORMAT_4,
-                has_format_5: self.format >= FORMAT_5,
-                has_format_6: self.format >= FORMAT_6,
-                has_format_8: self.format >= FORMAT_8,
-                has_format_9: self.format >= FORMAT_9,
+                format: self.format,
+                census: &mut self.census,
                 publishers: &mut self.publishers,
                 task_records: &mut self.task_records,
                 usage: StoreUsage { bytes: self.totals.bytes, bytes_max: self.bytes_max },

@@ -3,22 +3,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::clock::Moment;
+use super::features::{FIRST_FORMAT, NEWEST_FORMAT};
 use super::header::Header;
 use super::keys::{Key, Space};
 use super::map::{Map, Result, StoreError};
 use super::rows;
 use crate::protocol::{LeaseKey, QueueCounts};
-
-/// The versions of the storage format, which the parent module describes.
-pub(super) const FORMAT_WITHOUT_KEY: u32 = 1;
-pub(super) const FORMAT_WITH_KEY: u32 = 2;
-pub(super) const FORMAT_3: u32 = 3;
-pub(super) const FORMAT_4: u32 = 4;
-pub(super) const FORMAT_5: u32 = 5;
-pub(super) const FORMAT_6: u32 = 6;
-pub(crate) const FORMAT_7: u32 = 7;
-pub(super) const FORMAT_8: u32 = 8;
-pub(super) const FORMAT_9: u32 = 9;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Totals {
@@ -65,9 +55,9 @@ pub(crate) fn check_format(key: &[u8], value: &[u8]) -> Result<()> {
         return Ok(());
     }
     match rows::decode::<u32>(key, value)? {
-        (..=FORMAT_9, _) => Ok(()),
+        (..=NEWEST_FORMAT, _) => Ok(()),
         (format, _) => {
-            Err(StoreError::Newer(format!("it has format {format}, and this version reads up to {FORMAT_9}")))
+            Err(StoreError::Newer(format!("it has format {format}, and this version reads up to {NEWEST_FORMAT}")))
         }
     }
 }
@@ -76,7 +66,7 @@ impl Summary {
     /// An empty map holds the initial state.
     pub(super) fn read(map: &dyn Map) -> Result<Self> {
         let (key, now) = (Key::new(Space::Summary), Moment { generation: 1, time: 0 });
-        let initial = Summary { format: FORMAT_WITHOUT_KEY, now, totals: Totals::default(), lease_key: None };
+        let initial = Summary { format: FIRST_FORMAT, now, totals: Totals::default(), lease_key: None };
         map.get(&key)?.map_or(Ok(initial), |value| Summary::decode(&key, &value))
     }
 
@@ -84,7 +74,7 @@ impl Summary {
         check_format(key, value)?;
         let (Stored { summary, newer_format }, _) = rows::decode(key, value)?;
         let format = newer_format.unwrap_or(summary.format);
-        if !(FORMAT_WITHOUT_KEY..=FORMAT_9).contains(&format) {
+        if !(FIRST_FORMAT..=NEWEST_FORMAT).contains(&format) {
             return Err(rows::damaged(key, "names no format"));
         }
         Ok(Summary { format, ..summary })

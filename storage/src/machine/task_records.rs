@@ -141,10 +141,10 @@ impl TaskRecords {
         map: &mut dyn Map,
         NewRecord { channel, offset, value, group_hash, time }: NewRecord,
         usage: StoreUsage,
-        has_format_6: bool,
+        replaces_records: bool,
     ) -> Result<()> {
         let charge = RECORD_CHARGE + value.len() as u64;
-        if !self.admit(map, charge, usage, has_format_6)? {
+        if !self.admit(map, charge, usage, replaces_records)? {
             self.summary.totals.skipped += 1;
             return Ok(());
         }
@@ -156,19 +156,19 @@ impl TaskRecords {
         let sequence = self.summary.last_sequence;
         let record = IndexRow { channel, offset, charge, time };
         rows::put(map, &store_index().with(sequence), &record, &[])?;
-        let listed = QueueIndexRow { record, group_hash: has_format_6.then_some(group_hash) };
+        let listed = QueueIndexRow { record, group_hash: replaces_records.then_some(group_hash) };
         rows::put(map, &queue_index(channel).with(sequence), &listed, &[])?;
         map.insert_owned(&record_key(channel, offset), value)
     }
 
     /// Evicts older records for a new one, and returns whether that fits.
-    fn admit(&mut self, map: &mut dyn Map, charge: u64, usage: StoreUsage, has_format_6: bool) -> Result<bool> {
+    fn admit(&mut self, map: &mut dyn Map, charge: u64, usage: StoreUsage, replaces_records: bool) -> Result<bool> {
         let budget = task_record_budget(usage.bytes_max);
         let limit = budget.min(usage.room());
         let stored = self.summary.totals.bytes;
         // After the limit was lowered, new records still replace old ones while the total shrinks. Format 5 allows that only while
         // the old ones fit beside the channels, and its logs must replay with the same result.
-        let allowed = if has_format_6 { limit.max(stored) } else { budget.max(stored).min(usage.room()) };
+        let allowed = if replaces_records { limit.max(stored) } else { budget.max(stored).min(usage.room()) };
         if charge > budget.min(allowed) {
             return Ok(false);
         }

@@ -5,10 +5,12 @@
 use serde::Serialize;
 
 use super::clock::Moment;
+use super::features::Feature;
 use super::key_log::KeyLog;
 use super::keys::{Key, Table};
 use super::map::{Map, Result};
 use super::publishers::Publishers;
+use super::queue::CensusCache;
 use super::rows;
 use super::serials::Serials;
 use super::spans::Spans;
@@ -31,12 +33,8 @@ pub(super) struct Update<'a> {
     pub(super) now: Moment,
     /// `None` until the partition has a lease key.
     pub(super) serials: Option<&'a Serials>,
-    pub(super) has_format_3: bool,
-    pub(super) has_format_4: bool,
-    pub(super) has_format_5: bool,
-    pub(super) has_format_6: bool,
-    pub(super) has_format_8: bool,
-    pub(super) has_format_9: bool,
+    pub(super) format: u32,
+    pub(super) census: &'a mut CensusCache,
     pub(super) publishers: &'a mut Publishers,
     pub(super) task_records: &'a mut TaskRecords,
     /// The store's usage before this change.
@@ -53,6 +51,11 @@ pub(super) struct Update<'a> {
 }
 
 impl Update<'_> {
+    #[inline]
+    pub(super) fn has(&self, feature: Feature) -> bool {
+        feature.is_in(self.format)
+    }
+
     pub(super) fn key(&self, table: Table) -> Key {
         Key::table(self.channel, table)
     }

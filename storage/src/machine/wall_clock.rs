@@ -139,7 +139,8 @@ impl WallClock {
         self.write(map)
     }
 
-    pub(super) fn has_format_7(&self) -> bool {
+    /// Whether the store has `Feature::WallClock`.
+    pub(super) fn has_wall_delays(&self) -> bool {
         self.timing.is_some()
     }
 
@@ -176,7 +177,7 @@ impl WallClock {
 
     /// Returns the end of a wait on the storage's clock.
     pub(super) fn due_at(&self, log_time: u64) -> Due {
-        if self.has_format_7() { Due::on(Due::LOG_TIME, log_time) } else { Due(log_time) }
+        if self.has_wall_delays() { Due::on(Due::LOG_TIME, log_time) } else { Due(log_time) }
     }
 
     /// Returns the end of a wait that starts at the log time `now`. `requested_at` is the time on the requesting node.

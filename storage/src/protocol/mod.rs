@@ -1,13 +1,13 @@
 //! The messages between shards and the *partition*, the Raft group that stores all durable histories and work queues.
 //!
 //! They are encoded with postcard, on a node and between nodes. Postcard identifies variants and fields by their position, so
-//! new variants go at the end and existing ones never change. [`Operation`] and [`Kind`] are the exceptions: `encoding` maps them to fixed
-//! layouts, which the log stores too.
+//! new variants go at the end and existing ones never change. [`Request`], [`Operation`] and [`Kind`] are the exceptions: `encoding` maps
+//! them to fixed layouts.
 
 mod append;
 mod blob;
 mod controls;
-mod encoding;
+pub(crate) mod encoding;
 mod import;
 mod messages;
 mod node;
@@ -17,6 +17,8 @@ mod request;
 mod response;
 #[cfg(test)]
 pub(crate) mod round_trips;
+#[cfg(test)]
+pub(crate) mod samples;
 mod schedules;
 mod strict_keys;
 mod task_groups;
@@ -44,7 +46,7 @@ pub use node::{
 };
 pub use offerer::{CLOCK_STEP_MAX_MS, Offerer};
 pub use page_limit::{PAGE_BYTES, PAGE_MESSAGES, PAGE_SCALE_MAX, PageLimit};
-pub use request::{CancelKey, Nack, Operation, Request, Start, Wanted, Write};
+pub use request::{CancelKey, Cancelled, Nack, Operation, Pauses, Request, Start, Wanted, Write};
 pub use response::{
     ActivityDetails, Batch, DeadLetter, Description, Page, Refusal, Response, Resume, Size, Task, TaskDetails, Waiting,
     Written,

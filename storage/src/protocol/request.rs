@@ -12,7 +12,7 @@ use super::{
     Quota, ScheduleChange, ScheduleQuery, Settings, TakeDetails, TaskList, TaskResult, Wait,
 };
 
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
     /// `Response::Written` follows after the commit.
     Write(Write),
@@ -28,13 +28,18 @@ pub enum Request {
         channel: ChannelKey,
     },
     /// Leases up to `limit` tasks. Exactly one `Response::Tasks` follows. It is empty only if the request does not wait or was
-    /// cancelled. The waiting requests of a channel are served in order.
+    /// cancelled. The waiting requests of a channel are served in order. A `limit` of 0 cancels those of the same worker and channel.
+    ///
+    /// With `acks`, it first acknowledges these tasks in the same log entry, and `Response::Acked` follows without waiting for a task. An ack
+    /// is safe to repeat, so this need not be a [`Write`].
     Take {
         ticket: u64,
         channel: ChannelKey,
         limit: u32,
         lease_ms: Option<u64>,
         waits: bool,
+        acks: Option<Vec<Lease>>,
+        details: TakeDetails,
     },
     /// Makes a [`Request::Take`] stop waiting.
     CancelTake {
@@ -84,11 +89,12 @@ pub enum Request {
         channel: ChannelKey,
         feeds: Vec<ChannelKey>,
     },
-    /// `Response::Listed` follows. The leader must support this and the requests below.
+    /// `Response::Listed` follows. For a `group`, a page examines a limited number of tasks, so it can be empty although more follow.
     ListTasks {
         ticket: u64,
         channel: ChannelKey,
         list: TaskList,
+        group: Option<String>,
         after: Option<ListPosition>,
         limit: u32,
     },
@@ -97,6 +103,8 @@ pub enum Request {
         ticket: u64,
         channel: ChannelKey,
         task: Cursor,
+        /// Whether it also finds the record of a finished task.
+        finds_record: bool,
     },
     /// `Response::QueuesDescribed` follows, in the same order.
     DescribeQueues {
@@ -113,56 +121,13 @@ pub enum Request {
         ticket: u64,
     },
     UnfollowAll,
-    /// Like `ListTasks`, for one group. A page examines a limited number of tasks, so it can be empty although more follow.
-    ListGroup {
-        ticket: u64,
-        channel: ChannelKey,
-        list: TaskList,
-        group: String,
-        after: Option<ListPosition>,
-        limit: u32,
-    },
-    /// The partition switches to storage format 3, unless it has it.
-    UseFormat3,
-    /// The partition switches to storage format 4, unless it has it.
-    UseFormat4,
-    /// Acknowledges tasks, and then leases up to `limit` in the same log entry. `Response::Acked` follows, without waiting for a task.
-    /// An ack is safe to repeat, so this need not be a [`Write`].
-    AckAndTake {
-        ticket: u64,
-        channel: ChannelKey,
-        acks: Vec<Lease>,
-        limit: u32,
-        lease_ms: Option<u64>,
-    },
     /// `Response::LastRuns` or `Response::LastRunStates` follows, in the same order. A schedule is given by its queue and its group.
     LastRuns {
         ticket: u64,
         schedules: Vec<(ChannelKey, String)>,
     },
-    /// The partition switches to storage format 5, unless it has it.
-    UseFormat5,
     /// The shard's clock, in milliseconds since 1970. The partition derives its wall clock from these reports.
     ReportClock(u64),
-    /// Like `AckAndTake` if it has `acks`, and otherwise like `Take`. Without `acks`, a `limit` of 0 cancels the waiting takes of
-    /// the same worker and channel.
-    TakeWith {
-        ticket: u64,
-        channel: ChannelKey,
-        limit: u32,
-        lease_ms: Option<u64>,
-        waits: bool,
-        acks: Option<Vec<Lease>>,
-        details: TakeDetails,
-    },
-    /// Like `GetTask`, and also finds the record of a finished task.
-    GetTaskOrRecord {
-        ticket: u64,
-        channel: ChannelKey,
-        task: Cursor,
-    },
-    /// The partition switches to storage format 6, unless it has it.
-    UseFormat6,
     /// Like `Read`, for a webhook whose cursor may be from before a restore or a recovery. The page has the surviving messages of that
     /// log under their old cursors, or else the gap that leads to the next log.
     ReadEarlierLog {
@@ -170,30 +135,19 @@ pub enum Request {
         channel: ChannelKey,
         wanted: Wanted,
     },
-    /// The partition switches to storage format 7, unless it has it.
-    UseFormat7,
     /// `Response::Schedules` follows.
     Schedules {
         ticket: u64,
         query: ScheduleQuery,
     },
-    /// The partition switches to storage format 8, unless it has it.
-    UseFormat8,
     /// `Response::Groups` follows.
     Groups {
         ticket: u64,
         channel: ChannelKey,
         query: GroupQuery,
     },
-    /// The partition switches to storage format 9, unless it has it. Every node must support protocol version 15.
-    UseFormat9,
-}
-
-impl Request {
-    /// Whether its response can have leases.
-    pub fn is_take(&self) -> bool {
-        matches!(self, Request::Take { .. } | Request::AckAndTake { .. } | Request::TakeWith { .. })
-    }
+    /// The partition switches to this storage format, unless it has it. Every node must support that.
+    UseFormat(u32),
 }
 
 /// A change. It takes effect once, however often it is sent, and every repetition gets the first result.
@@ -211,16 +165,30 @@ pub struct Write {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Operation {
     Append(Append),
-    Ack(Lease),
+    /// The result is dropped unless this ack creates a record.
+    Ack(Lease, Option<TaskResult>),
     Nack(Nack),
     Extend {
         lease: Lease,
         lease_ms: Option<u64>,
     },
+    /// Ends a lease without using an attempt.
+    Release {
+        lease: Lease,
+        wait: Wait,
+        /// When it was requested, in milliseconds since 1970. If that is 0, a delay is on log time.
+        time: u64,
+        pauses: Pauses,
+    },
     /// The worker has disconnected. Those of the leases that are still valid fail.
-    Release(Vec<Lease>),
-    /// Makes a dead letter ready again. `None` stands for all.
-    Retry(Option<Cursor>),
+    Disconnect(Vec<Lease>),
+    /// Makes one dead letter ready again, or all without a `task`. With a `group` or `as_of`, it does one step like `CancelAll`.
+    Retry {
+        task: Option<Cursor>,
+        group: Option<String>,
+        as_of: Option<AsOf>,
+        progress: Option<Cancellation>,
+    },
     /// Deletes a dead letter. `None` stands for all.
     Discard(Option<Cursor>),
     /// Stores a webhook's position, or removes it.
@@ -240,84 +208,53 @@ pub enum Operation {
     },
     /// Makes the channel's data count towards a [`Quota`], if it has any. Every replica must support that.
     JoinGroup(u64),
-    /// Ends a lease without using an attempt.
-    GiveBack {
-        lease: Lease,
-        delay_ms: u64,
-    },
     /// Deletes a task in any state.
     Cancel(Cursor),
-    /// Does one step of deleting the tasks of a list. `Written::Cancelled` says how to continue.
-    CancelAll(TaskList, Option<Cancellation>),
+    /// Does one step of deleting tasks. `Written::Cancelled` says how to continue.
+    CancelAll {
+        tasks: Cancelled,
+        /// It spares the tasks that were not selected at this moment, or else at the first step.
+        as_of: Option<AsOf>,
+        progress: Option<Cancellation>,
+    },
     /// Removes the marks of reported dead letters, given with their `TaskInfo::leases`.
     Reported(Vec<(Cursor, u64)>),
     /// With a feed's key in place of a channel's: the feed has the messages of these sources up to these cursors.
     Copied(Vec<(ChannelKey, Cursor)>),
-    /// Like `CancelAll`, for the tasks of one group.
-    CancelGroup(TaskList, String, Option<Cancellation>),
-    /// Does one step of retrying the dead letters of a group, and continues like `CancelAll`.
-    RetryGroup(String, Option<Cancellation>),
-    /// Starts no lease until `Resume`. A queue that has never had a task is created with the settings.
-    Pause(Settings),
-    Resume,
+    /// Starts no lease in the group, or else in the queue, for a duration from `time` on or until `Resume`. It never shortens a pause.
+    Pause {
+        /// A queue that has never had a task is created with them.
+        settings: Settings,
+        group: Option<String>,
+        duration_ms: Option<u64>,
+        time: u64,
+    },
+    /// Resumes a group, or else the queue.
+    Resume(Option<String>),
     /// Ends a task's delay or backoff.
     Run(Cursor),
-    /// Like `Ack`. The result is dropped unless this ack creates a record.
-    AckWithResult(Lease, TaskResult),
-    /// Like `GiveBack`, on the wall clock. With `pauses`, the queue is paused until the task is due.
-    Postpone {
-        lease: Lease,
-        wait: Wait,
-        /// When it was requested, in milliseconds since 1970.
-        time: u64,
-        pauses: bool,
-    },
-    /// Like `Pause`, for a duration from `time` on. It never shortens a pause.
-    PauseFor {
-        settings: Settings,
-        duration_ms: u64,
-        time: u64,
-    },
     /// Changes a stored schedule. The write's channel is ignored.
     Schedule(Box<ScheduleChange>),
     /// Copies a part of a history from memory. It writes only rows of format 3.
     Import(Box<Import>),
-    /// Does one step of deleting the waiting tasks that a group had at the first step, or at `as_of`. Its leased tasks and its dead
-    /// letters stay. It continues like `CancelAll`. This and the operations below need storage format 8.
-    CancelWholeGroup {
-        group: String,
-        as_of: Option<AsOf>,
-        progress: Option<Cancellation>,
-        /// It needs storage format 9.
-        key: Option<Box<CancelKey>>,
-    },
-    /// Like `CancelAll` or `CancelGroup`, for the tasks that have been in the list since `as_of`.
-    CancelAsOf {
-        list: TaskList,
-        group: Option<String>,
-        as_of: AsOf,
-        progress: Option<Cancellation>,
-    },
-    /// Does one step of retrying the tasks that have been dead letters since `as_of`, and continues like `CancelAll`.
-    RetryAsOf {
-        group: Option<String>,
-        as_of: AsOf,
-        progress: Option<Cancellation>,
-    },
-    /// Like `Pause`, or with a duration like `PauseFor`, for one group.
-    PauseGroup {
-        settings: Settings,
-        group: String,
-        duration_ms: Option<u64>,
-        time: u64,
-    },
-    ResumeGroup(String),
-    /// Like `Postpone`, and pauses the group whose turns the task takes until the task is due.
-    PostponeGroup {
-        lease: Lease,
-        wait: Wait,
-        time: u64,
-    },
+}
+
+/// What a release pauses until its task is due. The first two variants are encoded like a `bool`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Pauses {
+    Nothing,
+    Queue,
+    /// The group whose turns the task takes.
+    Group,
+}
+
+/// The tasks that [`Operation::CancelAll`] deletes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Cancelled {
+    /// The tasks of a list, or only those of one group.
+    Listed(TaskList, Option<String>),
+    /// All tasks of a group, apart from its leased tasks and its dead letters. The key needs storage format 9.
+    Waiting(String, Option<Box<CancelKey>>),
 }
 
 /// The idempotency key of a cancellation. Its last step stores the key, and a step that finds it returns `Written::Done`.
@@ -352,6 +289,33 @@ impl Nack {
 }
 
 impl Operation {
+    /// Returns a retry of one dead letter, or of all.
+    pub fn retry(task: Option<Cursor>) -> Self {
+        Operation::Retry { task, group: None, as_of: None, progress: None }
+    }
+
+    /// Returns a release that pauses nothing, and has no time yet.
+    pub fn release(lease: Lease, delay_ms: u64) -> Self {
+        Operation::Release { lease, wait: Wait::For(delay_ms), time: 0, pauses: Pauses::Nothing }
+    }
+
+    /// The group of tasks that it names.
+    pub fn group(&self) -> Option<&str> {
+        match self {
+            Operation::CancelAll { tasks: Cancelled::Waiting(group, _), .. } => Some(group),
+            Operation::CancelAll { tasks: Cancelled::Listed(_, group), .. }
+            | Operation::Retry { group, .. }
+            | Operation::Pause { group, .. }
+            | Operation::Resume(group) => group.as_deref(),
+            _ => None,
+        }
+    }
+
+    /// Whether it deletes only dead letters.
+    pub fn discards(&self) -> bool {
+        matches!(self, Operation::Discard(_) | Operation::CancelAll { tasks: Cancelled::Listed(TaskList::Dead, _), .. })
+    }
+
     #[inline]
     pub fn append(&self) -> Option<&Append> {
         if let Operation::Append(append) = self { Some(append) } else { None }
@@ -360,7 +324,7 @@ impl Operation {
     /// The length of an ack's result, a schedule or an import, and 0 for any other operation.
     pub fn result_bytes(&self) -> usize {
         match self {
-            Operation::AckWithResult(_, result) => result.bytes(),
+            Operation::Ack(_, Some(result)) => result.bytes(),
             Operation::Schedule(change) => super::encoded_len(change),
             Operation::Import(import) => super::encoded_len(import),
             _ => 0,
@@ -369,13 +333,7 @@ impl Operation {
 
     /// Turns an operation that works in steps into the step after the one that has returned `next`.
     pub fn continue_after(&mut self, next: Cancellation) {
-        if let Operation::CancelAll(_, progress)
-        | Operation::CancelGroup(_, _, progress)
-        | Operation::RetryGroup(_, progress)
-        | Operation::CancelWholeGroup { progress, .. }
-        | Operation::CancelAsOf { progress, .. }
-        | Operation::RetryAsOf { progress, .. } = self
-        {
+        if let Operation::CancelAll { progress, .. } | Operation::Retry { progress, .. } = self {
             *progress = Some(next);
         }
     }
@@ -383,26 +341,20 @@ impl Operation {
     /// The lease of an operation that ends or extends one.
     pub fn lease(&self) -> Option<Lease> {
         match self {
-            Operation::Ack(lease)
-            | Operation::AckWithResult(lease, _)
+            Operation::Ack(lease, _)
             | Operation::Nack(Nack { lease, .. })
             | Operation::Extend { lease, .. }
-            | Operation::Postpone { lease, .. }
-            | Operation::PostponeGroup { lease, .. }
-            | Operation::GiveBack { lease, .. } => Some(*lease),
+            | Operation::Release { lease, .. } => Some(*lease),
             _ => None,
         }
     }
 
     pub(crate) fn lease_mut(&mut self) -> Option<&mut Lease> {
         match self {
-            Operation::Ack(lease)
-            | Operation::AckWithResult(lease, _)
+            Operation::Ack(lease, _)
             | Operation::Nack(Nack { lease, .. })
             | Operation::Extend { lease, .. }
-            | Operation::Postpone { lease, .. }
-            | Operation::PostponeGroup { lease, .. }
-            | Operation::GiveBack { lease, .. } => Some(lease),
+            | Operation::Release { lease, .. } => Some(lease),
             _ => None,
         }
     }

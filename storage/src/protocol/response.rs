@@ -481,7 +481,7 @@ pub enum Refusal {
     TooManySchedules,
     /// The queue has [`PAUSED_GROUPS_MAX`](super::PAUSED_GROUPS_MAX) paused groups.
     TooManyPausedGroups,
-    /// The task of `Operation::PostponeGroup` takes the turns of no group.
+    /// The task of a release with `Pauses::Group` takes the turns of no group.
     NoGroup,
     /// From storage format 9 on, it replaces `TaskGroupFull` if the append has several tasks. It has a bit for each of the first 128, in
     /// little-endian order. Without the tasks whose bits are set, the groups have room for those.

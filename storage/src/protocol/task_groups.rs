@@ -12,12 +12,15 @@ pub const LISTED_GROUPS_MAX: u32 = 100;
 /// The groups that a request asks for.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum GroupQuery {
-    /// Up to this many, by their number of tasks.
+    /// Up to this many, by their number of tasks. Full groups have precedence.
     Largest(u32),
     /// Exactly this one, even if it is empty.
     Named(String),
     /// Up to this many of those that are paused, even if they are empty.
     Paused(u32),
+    /// Up to `limit` of the paused groups that follow the group `after`, in a fixed order. A shorter list is the last. It needs cluster
+    /// protocol 15.
+    PausedAfter { after: Option<String>, limit: u32 },
 }
 
 /// The state of a group. It includes the tasks that the user of that name has added without a group.

@@ -82,7 +82,7 @@ impl Client {
         };
         if self.leadership.replace(leadership) != Some(leadership) {
             self.last_resent = self.last_number;
-            self.unsent = vec![self.format.clone().unwrap_or(Request::UseFormat4)];
+            self.unsent = vec![self.format.clone().unwrap_or(Request::UseFormat(4))];
             self.unsent.extend(self.writes.iter().map(|(write, _)| Request::Write(write.clone())));
             self.unsent.extend(self.queries.values().map(|(request, _)| request.clone()));
         }

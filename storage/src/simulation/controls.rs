@@ -57,8 +57,8 @@ struct Checker {
 impl Checker {
     fn on_written(&mut self, operation: Operation, result: Result<Written, Refusal>) {
         match (operation, result) {
-            (Operation::Pause(_), Ok(_)) => self.is_paused = true,
-            (Operation::Resume, Ok(_)) => self.is_paused = false,
+            (Operation::Pause { .. }, Ok(_)) => self.is_paused = true,
+            (Operation::Resume(None), Ok(_)) => self.is_paused = false,
             (
                 Operation::Configure {
                     settings: Settings { kind: Kind::Queue(QueueSettings { limits, .. }), .. }, ..
@@ -79,7 +79,7 @@ impl Checker {
             (Operation::Append(_), Err(Refusal::StorageFull | Refusal::QueueFull))
             | (Operation::Nack(_), Err(Refusal::LeaseLost))
             | (Operation::Run(_), Ok(_) | Err(Refusal::NoTask | Refusal::NotWaiting))
-            | (Operation::Ack(_), Ok(_)) => {}
+            | (Operation::Ack(_, None), Ok(_)) => {}
             (operation, result) => panic!("{operation:?} has the result {result:?}"),
         }
     }
@@ -160,14 +160,15 @@ impl Run {
     }
 
     fn take(&mut self, limit: u32, waits: bool) {
-        self.client.query(|ticket| Request::Take { ticket, channel: QUEUE, limit, lease_ms: None, waits });
+        self.client.query(|ticket| samples::take(ticket, QUEUE, limit, waits));
     }
 
     fn exchange(&mut self) {
         // A new leader can start a lease before it repeats the confirmation of a resume.
         self.client.send(&mut self.world);
         // Permitted by docs/errors.md#status-codes: an unconfirmed write may have taken effect.
-        let may_have_resumed = self.client.uncertain_writes().any(|operation| matches!(operation, Operation::Resume));
+        let may_have_resumed =
+            self.client.uncertain_writes().any(|operation| matches!(operation, Operation::Resume(None)));
         for (reply, made_at) in self.client.exchange(&mut self.world, 50) {
             let checker = &mut self.checker;
             // The other responses need no log entry, so they may overtake a lease.
@@ -199,8 +200,8 @@ impl Run {
     fn act(&mut self) {
         let (rng, tasks) = (&mut self.world.rng, &self.checker.tasks);
         match rng.below(100) {
-            0 => self.client.write(QUEUE, Operation::Pause(settings(LeaseLimits::NONE))),
-            1..5 => self.client.write(QUEUE, Operation::Resume),
+            0 => self.client.write(QUEUE, samples::pause(settings(LeaseLimits::NONE))),
+            1..5 => self.client.write(QUEUE, Operation::Resume(None)),
             5 => {
                 let new = limits(rng.below(4) as u32, *rng.pick(&[0, 1, 2, 30]));
                 self.configure(new);
@@ -222,12 +223,14 @@ impl Run {
                 if roll < 85 {
                     self.checker.acked.insert(lease.task);
                     let limit = roll as u32 % 3;
-                    self.client.query(|ticket| Request::AckAndTake {
+                    self.client.query(|ticket| Request::Take {
                         ticket,
                         channel: QUEUE,
-                        acks: vec![lease; 2],
+                        acks: Some(vec![lease; 2]),
                         limit,
                         lease_ms: None,
+                        waits: false,
+                        details: TakeDetails::default(),
                     });
                 } else if roll < 98 {
                     let failure = Failure { time: Some(roll), stack: Some("at handler".to_owned()) };
@@ -247,7 +250,7 @@ impl Run {
             assert!(self.world.now <= end, "not within {limit} ms: {what}");
             while let Some((lease, _)) = self.checker.held.pop_first() {
                 self.checker.acked.insert(lease.task);
-                self.client.write(QUEUE, Operation::Ack(lease));
+                self.client.write(QUEUE, Operation::Ack(lease, None));
             }
             while self.client.pending_queries() < WORKERS {
                 self.take(1, true);
@@ -299,7 +302,7 @@ impl Run {
     }
 
     fn check_pause_writes_nothing(&mut self) {
-        self.client.write(QUEUE, Operation::Pause(settings(LeaseLimits::NONE)));
+        self.client.write(QUEUE, samples::pause(settings(LeaseLimits::NONE)));
         self.add(None, None, 0);
         // The timer of the last lease still fires.
         self.work_for(LEASE_MS + 200);
@@ -310,7 +313,7 @@ impl Run {
         self.work_for(500);
         assert_eq!(self.describe().activity.map(|queue| (queue.is_paused, queue.waiting_workers)), Some((true, 100)));
         assert_eq!(self.applied(), before, "a paused queue writes for its workers");
-        self.client.write(QUEUE, Operation::Resume);
+        self.client.write(QUEUE, Operation::Resume(None));
         self.drain("a resume wakes the workers", 500);
     }
 }
@@ -322,7 +325,7 @@ pub(super) fn run(seed: u64) {
     let mut run = Run { world, client, checker, revision: 0, bytes };
     run.world.clients.load = Load::Idle;
     run.world.start_together([3, 1, 3, 3][seed as usize % 4]);
-    run.client.write(QUEUE, Operation::Pause(settings(LeaseLimits::NONE)));
+    run.client.write(QUEUE, samples::pause(settings(LeaseLimits::NONE)));
     run.add(None, None, 0);
     run.take(1, true);
     run.configure(limits(seed as u32 % 3, seed as u32 % 2 * 2));
@@ -338,7 +341,7 @@ pub(super) fn run(seed: u64) {
         random::disturb(&mut run.world);
     }
     random::calm(&mut run.world);
-    run.client.write(QUEUE, Operation::Resume);
+    run.client.write(QUEUE, Operation::Resume(None));
     run.bytes = settings(LeaseLimits::NONE).bytes;
     run.configure(LeaseLimits::NONE);
     run.drain("every task ends", 60_000);

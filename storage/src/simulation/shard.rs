@@ -173,18 +173,18 @@ impl Shard {
         self.next_number += 1;
         // The keys of the first writes have the older format. The request is repeated, because it can be lost.
         if write.number.is_multiple_of(FORMAT_3_WRITES) {
-            self.requests.push(Request::UseFormat3);
+            self.requests.push(Request::UseFormat(3));
         }
         // Some groups then have rows from before format 4.
         if channel == GROUPED && write.number.is_multiple_of(FORMAT_3_WRITES / 2) {
-            self.requests.push(Request::UseFormat4);
+            self.requests.push(Request::UseFormat(4));
         }
         // Before format 5, a raised limit would show removed messages again.
         if matches!(
             write.operation,
             Operation::Configure { settings: Settings { kind: crate::protocol::Kind::History { .. }, .. }, .. }
         ) {
-            self.requests.push(Request::UseFormat5);
+            self.requests.push(Request::UseFormat(5));
         }
         self.requests.push(Request::Write(write.clone()));
         self.unconfirmed.push_back((write, publish));
@@ -277,7 +277,7 @@ impl Shard {
 
     fn take(&mut self, now: u64, limit: u32, waits: bool) {
         if !self.pending.values().any(|pending| matches!(pending, Pending::Take { .. })) {
-            let take = |ticket| Request::Take { ticket, channel: QUEUE, limit, lease_ms: None, waits };
+            let take = |ticket| crate::protocol::samples::take(ticket, QUEUE, limit, waits);
             self.request(Pending::Take { requested_at: now }, take);
         }
     }
@@ -340,7 +340,7 @@ impl Shard {
                 self.request(Pending::Other, |ticket| Request::DescribeQueues { ticket, channels: vec![GROUPED] })
             }
             (Load::Grouped { .. }, _) if self.pending.len() < 2 => {
-                let take = |ticket| Request::Take { ticket, channel: GROUPED, limit: 3, lease_ms: None, waits: false };
+                let take = |ticket| crate::protocol::samples::take(ticket, GROUPED, 3, false);
                 self.request(Pending::TakeGrouped { requested_at: now }, take);
             }
             (Load::Grouped { .. }, _) => {}
@@ -433,7 +433,7 @@ impl Shard {
                     // Every 13th task kills its worker.
                     if roll < 6 && !id.is_multiple_of(13) {
                         checker.on_ack_sent(id);
-                        self.write(QUEUE, Operation::Ack(task.lease), None);
+                        self.write(QUEUE, Operation::Ack(task.lease, None), None);
                     } else if roll < 8 && (clients.load != Load::Mixed || !id.is_multiple_of(13)) {
                         checker.on_nack_sent(task.lease);
                         self.write(QUEUE, nack(task.lease, None, false), None);
@@ -494,12 +494,12 @@ impl Shard {
             (_, Some(publish), Err(Refusal::Deleted)) if publish.channel >= SHORT && publish.channel != RESIZED => {
                 checker.refused += 1
             }
-            (Operation::Ack(lease), _, Ok(_)) => checker.on_ack_confirmed(generation, now, lease),
+            (Operation::Ack(lease, None), _, Ok(_)) => checker.on_ack_confirmed(generation, now, lease),
             // Permitted by docs/errors.md#error-codes: `lease-lost` for a nack after its lease has ended.
             (Operation::Nack(_), _, Ok(_) | Err(Refusal::LeaseLost))
             | (Operation::Delete | Operation::Configure { .. }, _, Ok(_)) => {}
             // Permitted by docs/errors.md#error-codes: `lease-lost` or `unknown-task` for a lease from before a recovery.
-            (Operation::Ack(_) | Operation::Nack(_), _, Err(Refusal::LeaseLost | Refusal::Foreign))
+            (Operation::Ack(_, None) | Operation::Nack(_), _, Err(Refusal::LeaseLost | Refusal::Foreign))
                 if generation > 1 => {}
             (operation, _, result) => panic!("{operation:?} has the result {result:?}"),
         }

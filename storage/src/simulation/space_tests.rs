@@ -164,7 +164,15 @@ pub(super) fn a_hanging_disk_does_not_shorten_a_lease() {
     let World { nodes, clients, rng, .. } = &mut world;
     let process = nodes.get_mut(&1).unwrap().process.as_mut().unwrap();
     let leadership = process.status.leadership.unwrap();
-    let request = Request::Take { ticket: 1, channel: QUEUE, limit: 1, lease_ms: Some(10_000), waits: true };
+    let request = Request::Take {
+        ticket: 1,
+        channel: QUEUE,
+        limit: 1,
+        lease_ms: Some(10_000),
+        waits: true,
+        acks: None,
+        details: Default::default(),
+    };
     process.shard.publish_new(clients, rng, QUEUE);
     process.inbox.push(Input::Request {
         from: ShardAddr { session: leadership.session, shard: 1 },

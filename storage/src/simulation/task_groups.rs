@@ -74,10 +74,10 @@ impl GroupChecker {
         match rng.below(10) {
             0..=5 => {
                 self.close(lease.task);
-                Some(Operation::Ack(lease))
+                Some(Operation::Ack(lease, None))
             }
             6 | 7 => Some(nack_with_error(lease, Some(rng.below(200)), false, id.to_string())),
-            8 => Some(Operation::GiveBack { lease, delay_ms: 0 }),
+            8 => Some(Operation::release(lease, 0)),
             _ => None,
         }
     }
@@ -90,12 +90,13 @@ impl GroupChecker {
                 }
             }
             // Permitted by docs/errors.md#error-codes: `no-task` for the cancel of a task that is gone.
-            (Operation::Ack(Lease { task, .. }), Ok(_)) | (Operation::Cancel(task), Ok(_) | Err(Refusal::NoTask)) => {
+            (Operation::Ack(Lease { task, .. }, None), Ok(_))
+            | (Operation::Cancel(task), Ok(_) | Err(Refusal::NoTask)) => {
                 self.deleted_at.entry(task).or_insert(now);
             }
             // Permitted by docs/errors.md#error-codes: `lease-lost` for a nack or a release after its lease has ended.
             (Operation::Append(_), Err(Refusal::StorageFull))
-            | (Operation::Nack(_) | Operation::GiveBack { .. }, Ok(_) | Err(Refusal::LeaseLost)) => {}
+            | (Operation::Nack(_) | Operation::Release { .. }, Ok(_) | Err(Refusal::LeaseLost)) => {}
             (operation, result) => panic!("{operation:?} has the result {result:?}"),
         }
     }

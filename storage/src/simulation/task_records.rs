@@ -46,8 +46,8 @@ impl Run {
             3 if let Some(task) = self.added.last() => self.client.write(QUEUE, Operation::Cancel(*task)),
             4..6 if let Some(lease) = self.held.pop() => {
                 let result = self.result(lease);
-                self.client.write(QUEUE, Operation::AckWithResult(lease, result));
-                self.client.write(QUEUE, Operation::AckWithResult(lease, TaskResult::Omitted));
+                self.client.write(QUEUE, Operation::Ack(lease, Some(result)));
+                self.client.write(QUEUE, Operation::Ack(lease, Some(TaskResult::Omitted)));
             }
             _ => {
                 let acks = std::mem::take(&mut self.held);
@@ -55,7 +55,7 @@ impl Run {
                 let (acks, details) = (Some(acks), TakeDetails { worker: Some("worker".to_owned()), results });
                 self.client.query(|ticket| {
                     let (acks, details) = (acks.clone(), details.clone());
-                    Request::TakeWith { ticket, channel: QUEUE, limit: 2, lease_ms: None, waits: false, acks, details }
+                    Request::Take { ticket, channel: QUEUE, limit: 2, lease_ms: None, waits: false, acks, details }
                 });
             }
         }
@@ -69,7 +69,7 @@ impl Run {
                 // Permitted by docs/errors.md#error-codes: `no-task` for the cancel of a task that is gone.
                 Reply::Written(Operation::Append(_), Err(Refusal::StorageFull))
                 | Reply::Written(Operation::Cancel(_), Err(Refusal::NoTask))
-                | Reply::Written(Operation::AckWithResult(..), Ok(_)) => {}
+                | Reply::Written(Operation::Ack(_, Some(_)), Ok(_)) => {}
                 Reply::Written(operation, result) => panic!("{operation:?} has the result {result:?}"),
                 Reply::Other(Response::Acked { acks, tasks, .. }) if acks.iter().all(Result::is_ok) => {
                     self.held.extend(tasks.iter().map(|(task, _)| task.lease));
@@ -90,7 +90,14 @@ impl Run {
 
     fn list_records(&mut self) {
         let list = TaskList::Finished;
-        self.client.query(|ticket| Request::ListTasks { ticket, channel: QUEUE, list, after: None, limit: 1_000 });
+        self.client.query(|ticket| Request::ListTasks {
+            ticket,
+            channel: QUEUE,
+            list,
+            after: None,
+            limit: 1_000,
+            group: None,
+        });
         self.await_responses();
     }
 
@@ -135,7 +142,7 @@ pub(super) fn run(seed: u64) {
     run.world.start_together([3, 1, 3, 3][seed as usize % 4]);
     for round in 0..4 {
         if round == seed % 5 {
-            run.client.use_format(Request::UseFormat6);
+            run.client.use_format(Request::UseFormat(6));
         }
         for _ in 0..20 {
             run.act();
@@ -160,7 +167,7 @@ pub(super) fn shrink(seed: u64) {
     run.world.publish_views();
     for has_format_6 in [false, true] {
         if has_format_6 {
-            run.client.use_format(Request::UseFormat6);
+            run.client.use_format(Request::UseFormat(6));
         }
         random::disturb(&mut run.world);
         run.exchange();

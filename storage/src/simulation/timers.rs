@@ -179,23 +179,25 @@ impl Run {
             (Operation::Append(append), ..) if append.options().run.is_none() => {
                 self.on_added(append.publisher as usize, result)
             }
-            (Operation::Ack(_), Ok(_), Some(task)) => task.is_stored = false,
+            (Operation::Ack(_, None), Ok(_), Some(task)) => task.is_stored = false,
             (Operation::Nack(_), Ok(_), Some(task)) => task.bounds.add(Wait::Until(EPOCH + made_at + BACKOFF_MS), 0),
-            (Operation::Postpone { wait, pauses, .. }, Ok(_), Some(task)) => {
+            (Operation::Release { wait, pauses, .. }, Ok(_), Some(task)) => {
                 task.bounds.add(wait, made_at);
-                if pauses {
+                if pauses == Pauses::Queue {
                     self.pause.add(wait, made_at);
                 }
             }
-            (Operation::PauseFor { duration_ms, .. }, Ok(_), _) => self.pause.add(Wait::For(duration_ms), made_at),
-            (Operation::PauseGroup { group, duration_ms: Some(millis), .. }, Ok(_), _) => {
+            (Operation::Pause { group: None, duration_ms: Some(duration_ms), .. }, Ok(_), _) => {
+                self.pause.add(Wait::For(duration_ms), made_at)
+            }
+            (Operation::Pause { group: Some(group), duration_ms: Some(millis), .. }, Ok(_), _) => {
                 self.group_pauses.entry(group).or_default().add(Wait::For(millis), made_at)
             }
-            (mut operation @ Operation::CancelWholeGroup { .. }, Ok(Written::Cancelled(_, next)), _) => {
+            (mut operation @ Operation::CancelAll { .. }, Ok(Written::Cancelled(_, next)), _) => {
                 operation.continue_after(next);
                 self.client.write(QUEUE, operation);
             }
-            (Operation::CancelWholeGroup { .. }, Ok(Written::Count(_)), _) => {
+            (Operation::CancelAll { .. }, Ok(Written::Count(_)), _) => {
                 self.cancelling.take().unwrap().into_iter().for_each(|id| self.tasks[id].is_cancelled = true)
             }
             (Operation::Schedule(change), Ok(Written::Count(count)), _) => match *change {
@@ -215,11 +217,14 @@ impl Run {
                 self.runs += u64::from(due > after);
             }
             // Permitted by docs/errors.md#error-codes: `lease-lost` for a nack or a release after its lease has ended.
-            (Operation::Nack(_) | Operation::Postpone { .. }, Err(Refusal::LeaseLost), _)
+            (Operation::Nack(_) | Operation::Release { .. }, Err(Refusal::LeaseLost), _)
             | (Operation::Append(_), Ok(Written::Outdated | Written::OfferAgain), _)
             | (Operation::Append(_) | Operation::Schedule(_), Err(Refusal::StorageFull), _)
             | (
-                Operation::Configure { .. } | Operation::Extend { .. } | Operation::Pause(_) | Operation::Resume,
+                Operation::Configure { .. }
+                | Operation::Extend { .. }
+                | Operation::Pause { .. }
+                | Operation::Resume(None),
                 Ok(_),
                 _,
             ) => {}
@@ -256,7 +261,7 @@ impl Run {
     /// Lets a worker wait for tasks, and the leader's node offer the runs that are due by its clock.
     fn exchange(&mut self) {
         if !std::mem::replace(&mut self.is_taking, true) {
-            self.client.query(|ticket| Request::Take { ticket, channel: QUEUE, limit: 3, lease_ms: None, waits: true });
+            self.client.query(|ticket| samples::take(ticket, QUEUE, 3, true));
         }
         let leader = self.world.leader().unwrap_or(self.world.ids()[0]);
         let now = self.clock(leader);
@@ -288,7 +293,7 @@ impl Run {
 
     fn end_lease(&mut self, operation: Operation) {
         let task = &mut self.tasks[self.leases[&operation.lease().unwrap()]];
-        task.is_acked |= matches!(operation, Operation::Ack(_));
+        task.is_acked |= matches!(operation, Operation::Ack(_, None));
         task.bounds.lease_end = 0;
         self.client.write(QUEUE, operation);
     }
@@ -302,9 +307,10 @@ impl Run {
         match (self.world.rng.below(200), self.has_format_7) {
             (0..30, _) => _ = self.add(group, wait),
             (30..40, true) => _ = self.add(TIMER, self.until(millis / 10)),
-            (40, true) => self
-                .client
-                .write(QUEUE, Operation::PauseFor { settings: self.settings(), duration_ms: millis / 3, time }),
+            (40, true) => self.client.write(
+                QUEUE,
+                Operation::Pause { settings: self.settings(), group: None, duration_ms: Some(millis / 3), time },
+            ),
             (41..46, true) => self.client.write(RUNS, put(name, PERIOD_MS, time)),
             (46..48, true) => self.client.write(RUNS, delete(name)),
             (48..58, _) if self.controls_groups => _ = self.add(Some(DOOMED), wait),
@@ -312,22 +318,25 @@ impl Run {
                 let is_doomed = |id: &usize| self.tasks[*id].group == Some(DOOMED);
                 self.cancelling = Some((0..self.tasks.len()).filter(is_doomed).collect());
                 let group = DOOMED.to_owned();
-                self.client.write(QUEUE, Operation::CancelWholeGroup { group, as_of: None, progress: None, key: None });
+                self.client.write(QUEUE, samples::cancel_group(&group));
             }
             (61..63, _) if self.controls_groups => {
                 let (settings, group, duration_ms) = (self.settings(), name.to_owned(), Some(millis / 3));
-                self.client.write(QUEUE, Operation::PauseGroup { settings, group, duration_ms, time });
+                self.client.write(QUEUE, Operation::Pause { settings, group: Some(group), duration_ms, time });
             }
             (roll @ 100.., _) => {
                 let Some((lease, _)) = self.held.pop_first() else { return };
                 match roll {
                     ..115 => self.end_lease(nack(lease, None, false)),
-                    115..130 if self.has_format_7 => {
-                        self.end_lease(Operation::Postpone { lease, wait, time, pauses: roll == 115 })
-                    }
+                    115..130 if self.has_format_7 => self.end_lease(Operation::Release {
+                        lease,
+                        wait,
+                        time,
+                        pauses: if roll == 115 { Pauses::Queue } else { Pauses::Nothing },
+                    }),
                     // The worker hangs.
                     130..135 => {}
-                    _ => self.end_lease(Operation::Ack(lease)),
+                    _ => self.end_lease(Operation::Ack(lease, None)),
                 }
             }
             _ => {}
@@ -355,7 +364,7 @@ impl Run {
     fn drain(&mut self) {
         self.run_until("every task ends", 120_000, |run| {
             while let Some((lease, _)) = run.held.pop_first() {
-                run.end_lease(Operation::Ack(lease));
+                run.end_lease(Operation::Ack(lease, None));
             }
             let may_be_replaced = |task: &Added| task.group == TIMER && !(run.has_format_9 && task.leased_at.is_some());
             let has_ended = |task: &Added| !task.is_stored || task.is_cancelled || may_be_replaced(task);
@@ -365,7 +374,7 @@ impl Run {
 
     fn upgrade(&mut self, format: Request) {
         self.confirm();
-        (self.has_format_7, self.has_format_9) = (true, format == Request::UseFormat9);
+        (self.has_format_7, self.has_format_9) = (true, format == Request::UseFormat(9));
         self.client.use_format(format);
         self.client.write(QUEUE, Operation::Configure { revision: 1, settings: self.settings() });
         self.confirm();
@@ -454,12 +463,12 @@ impl Run {
     }
 
     fn check_ready_task_stays_ready(&mut self) {
-        self.client.write(QUEUE, Operation::Pause(self.settings()));
+        self.client.write(QUEUE, samples::pause(self.settings()));
         let id = self.add(None, self.until(500));
         self.run_for(1_500);
         self.set_clocks(-60_000);
         self.crash_all(0);
-        self.client.write(QUEUE, Operation::Resume);
+        self.client.write(QUEUE, Operation::Resume(None));
         self.run_until("the ready task starts", 15_000, |run| run.tasks[id].leased_at.is_some());
         self.set_clocks(0);
         // A delay that starts before the nodes have reported this step would end with it.
@@ -504,15 +513,15 @@ pub(super) fn run(seed: u64) {
         stats: Vec::new(),
     };
     run.set_clocks(0);
-    run.client.use_format(Request::UseFormat6);
+    run.client.use_format(Request::UseFormat(6));
     if !run.is_unordered {
         run.act_through_faults(1);
         (1..9).for_each(|seconds| _ = run.add(None, Wait::For(seconds * 1_000)));
     }
     run.upgrade(match seed % 8 {
-        0 | 1 => Request::UseFormat7,
-        6 => Request::UseFormat8,
-        _ => Request::UseFormat9,
+        0 | 1 => Request::UseFormat(7),
+        6 => Request::UseFormat(8),
+        _ => Request::UseFormat(9),
     });
     run.controls_groups = (2..6).contains(&(seed % 8));
     run.act_through_faults(6);

@@ -30,9 +30,9 @@ impl Acks {
     ) -> StorageRequest {
         let acks: Vec<Lease> = self.leases.iter().flatten().copied().collect();
         if acks.is_empty() {
-            StorageRequest::Take { limit, lease_ms, waits, worker: details.worker }
+            StorageRequest::take(limit, lease_ms, waits, details.worker)
         } else {
-            StorageRequest::AckAndTake { acks, limit, lease_ms, details }
+            StorageRequest::Take { limit, lease_ms, waits: false, acks: Some(acks), details }
         }
     }
 

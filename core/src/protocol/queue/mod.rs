@@ -20,7 +20,7 @@ mod workers;
 use std::time::Duration;
 
 use ::http::{Method, StatusCode};
-use wrs_storage::protocol::{Nack, Operation, Wait};
+use wrs_storage::protocol::{Nack, Operation, Pauses, Wait};
 
 use super::adapter::{Adapter, NodeEvent};
 use super::io::{AdapterTimer, Io};
@@ -60,21 +60,17 @@ fn not_confirmed() -> Problem {
     Problem::new(StatusCode::GATEWAY_TIMEOUT, detail).coded(ErrorCode::NotConfirmed)
 }
 
-/// Adds the time to a nack or a release. Any other command stays as it is.
+/// Adds the time to a nack. Any other command stays as it is.
 fn add_time(broker: &Broker, mut command: Operation) -> Operation {
-    match &mut command {
-        Operation::Nack(Nack { failure: Some(failure), .. }) => {
-            failure.time = Some(broker.millis()).filter(|time| *time > 0);
-        }
-        Operation::Postpone { time, .. } | Operation::PostponeGroup { time, .. } => *time = broker.millis(),
-        _ => {}
+    if let Operation::Nack(Nack { failure: Some(failure), .. }) = &mut command {
+        failure.time = Some(broker.millis()).filter(|time| *time > 0);
     }
     command
 }
 
 /// Checks the options `at` and `pause` of a worker's command. A pause stops other workers too, so it needs what `POST /pause` needs.
 fn check_command(io: &Io, grant: &Grant, has_api_token: bool, command: &Operation) -> Result<(), Problem> {
-    if let Operation::Postpone { pauses: true, .. } | Operation::PostponeGroup { .. } = command {
+    if let Operation::Release { pauses: Pauses::Queue | Pauses::Group, .. } = command {
         require_manager(grant, "The option \"pause\" stops other workers too, so it")?;
         let queue = &ChannelRef::Id(grant.channel());
         if !has_api_token && is_guarded(io.cx.config, io.broker.catalogue(), &Method::POST, queue, "/pause") {
@@ -83,8 +79,7 @@ fn check_command(io: &Io, grant: &Grant, has_api_token: bool, command: &Operatio
     }
     match *command {
         Operation::Nack(Nack { wait: Some(Wait::Until(at)), .. })
-        | Operation::Postpone { wait: Wait::Until(at), .. }
-        | Operation::PostponeGroup { wait: Wait::Until(at), .. } => check_due_time(io.broker, at),
+        | Operation::Release { wait: Wait::Until(at), .. } => check_due_time(io.broker, at),
         _ => Ok(()),
     }
 }

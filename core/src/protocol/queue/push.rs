@@ -196,12 +196,8 @@ impl Pushes {
                 let key = io.broker.next_key(&mut io.cx);
                 webhook.take = Some(key);
                 self.pending.insert(key, Pending::Take(id, Duration::from_millis(timeout_ms)));
-                let take = StorageRequest::Take {
-                    limit: free.min(room),
-                    lease_ms: Some(timeout_ms + LEASE_MARGIN_MS),
-                    waits: true,
-                    worker: Some(format!("webhook:{}", id.1)),
-                };
+                let (lease_ms, worker) = (timeout_ms + LEASE_MARGIN_MS, format!("webhook:{}", id.1));
+                let take = StorageRequest::take(free.min(room), Some(lease_ms), true, Some(worker));
                 io.broker.storage_request(&mut io.cx, tag(key), queue, take);
             }
             _ => {}
@@ -213,7 +209,7 @@ impl Pushes {
         }
     }
 
-    fn send_or_give_back(&mut self, io: &mut Io, id: WebhookId, task: &Task, timeout: Duration) {
+    fn send_or_release(&mut self, io: &mut Io, id: WebhookId, task: &Task, timeout: Duration) {
         let attempts = io.broker.catalogue().channel(id.0).and_then(|channel| channel.queue()?.attempts);
         let (is_retry, is_last) = (task.attempt > 1, attempts.is_some_and(|attempts| task.attempt >= attempts));
         // A paused webhook delays no task, because another worker could take it and `Retry-After` can last a day.
@@ -221,7 +217,7 @@ impl Pushes {
         let delay = webhook.and_then(|webhook| webhook.push_rate.defer(io.cx.now, is_retry, is_last));
         if delay.is_some() || self.send(io, id, task, timeout, is_last).is_none() {
             let delay_ms = delay.unwrap_or_default().as_micros().div_ceil(1_000) as u64;
-            self.write(io, id.0, Operation::GiveBack { lease: task.lease, delay_ms });
+            self.write(io, id.0, Operation::release(task.lease, delay_ms));
         }
     }
 
@@ -255,7 +251,7 @@ impl Pushes {
         match response {
             StorageResponse::Tasks(tasks) => {
                 for task in &tasks {
-                    self.send_or_give_back(io, id, task, timeout);
+                    self.send_or_release(io, id, task, timeout);
                 }
                 if !tasks.is_empty() {
                     io.broker.record_use(&mut io.cx, id.0);

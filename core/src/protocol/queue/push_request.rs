@@ -94,7 +94,7 @@ impl PushResult {
     /// The ack or the nack of the task.
     pub(super) fn operation(&self, lease: Lease) -> Operation {
         match &self.error {
-            None => Operation::Ack(lease),
+            None => Operation::Ack(lease, None),
             Some(_) => nack(
                 lease,
                 self.retry_after.map(|delay| Wait::For(delay.as_millis() as u64)),

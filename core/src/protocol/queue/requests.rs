@@ -7,15 +7,13 @@ use std::time::Duration;
 use ::http::Method;
 use serde_json::{Value, json};
 use wrs_storage::protocol::{
-    Execution, Failure, GroupQuery, Nack, Operation, Refusal, TaskInfo, TaskList, Wait, Written,
+    Execution, Failure, GroupQuery, Nack, Operation, Pauses, Refusal, TaskInfo, TaskList, Wait, Written,
 };
 
 use super::acks::Acks;
 use super::{CONFIRM_TIMEOUT, add_time, check_command, encode, not_confirmed, tag};
 use crate::api::problem::Problem;
-use crate::api::queue::{
-    Pause, QueueAction, QueueCall, QueueRequest, as_of_text, check_group, dead_position, group_of,
-};
+use crate::api::queue::{Pause, QueueAction, QueueCall, QueueRequest, as_of_text, check_group, dead_position};
 use crate::api::{Response, Warnings, is_guarded, task_results};
 use crate::auth::grant::Intent;
 use crate::base::id::{ChannelId, ConnId};
@@ -127,37 +125,32 @@ pub(super) struct Requests {
 
 fn success(operation: &Operation) -> &'static str {
     match operation {
-        Operation::Ack(_) | Operation::AckWithResult(..) => "Success: the task is done.",
-        Operation::GiveBack { .. } | Operation::Postpone { .. } | Operation::PostponeGroup { .. } => {
-            "Success: the task is released."
-        }
-        Operation::Discard(_)
-        | Operation::CancelGroup(TaskList::Dead, ..)
-        | Operation::CancelAsOf { list: TaskList::Dead, .. } => "Success: the dead letters are deleted.",
-        Operation::Cancel(_)
-        | Operation::CancelAll(..)
-        | Operation::CancelGroup(..)
-        | Operation::CancelWholeGroup { .. }
-        | Operation::CancelAsOf { .. } => CANCELLED,
-        Operation::Resume => "Success: the queue is resumed.",
-        Operation::ResumeGroup(_) => "Success: the group is resumed.",
+        Operation::Ack(..) => "Success: the task is done.",
+        Operation::Release { .. } => "Success: the task is released.",
+        _ if operation.discards() => "Success: the dead letters are deleted.",
+        Operation::Cancel(_) | Operation::CancelAll { .. } => CANCELLED,
+        Operation::Resume(None) => "Success: the queue is resumed.",
+        Operation::Resume(Some(_)) => "Success: the group is resumed.",
         Operation::Run(_) => "Success: the task has no delay any more.",
         Operation::Nack(_) => "Success: the attempt is recorded as failed.",
         Operation::Extend { .. } => "Success: the lease is extended.",
-        Operation::Retry(_) | Operation::RetryGroup(..) | Operation::RetryAsOf { .. } => RETRIED,
+        Operation::Retry { .. } => RETRIED,
         _ => "Success.",
     }
 }
 
 fn confirmation(operation: &Operation) -> Option<Value> {
     match *operation {
-        Operation::Postpone { wait: Wait::Until(at), pauses: true, .. } => Some(json!({"at": at, "pause": true})),
-        Operation::Postpone { pauses: true, .. } => Some(json!({"pause": true})),
-        Operation::Postpone { wait: Wait::Until(at), .. }
-        | Operation::Nack(Nack { wait: Some(Wait::Until(at)), .. }) => Some(json!({"at": at})),
-        Operation::PostponeGroup { wait: Wait::Until(at), .. } => Some(json!({"at": at, "pause": "group"})),
-        Operation::PostponeGroup { .. } => Some(json!({"pause": "group"})),
-        Operation::ResumeGroup(ref group) => Some(json!({"group": group, "paused": false, "pausedUntil": null})),
+        Operation::Release { wait, pauses, .. } if wait.until().is_some() || pauses != Pauses::Nothing => {
+            let pause = match pauses {
+                Pauses::Nothing => None,
+                Pauses::Queue => Some(true.into()),
+                Pauses::Group => Some("group".into()),
+            };
+            Some(present([("at", wait.until().map(Value::from)), ("pause", pause)]))
+        }
+        Operation::Nack(Nack { wait: Some(Wait::Until(at)), .. }) => Some(json!({"at": at})),
+        Operation::Resume(Some(ref group)) => Some(json!({"group": group, "paused": false, "pausedUntil": null})),
         _ => None,
     }
 }
@@ -174,11 +167,10 @@ fn present<const N: usize>(fields: [(&str, Option<Value>); N]) -> Value {
 /// The response to a bulk cancel or retry. It repeats the filters, so that a client can tell that they have applied.
 fn changed(operation: &Operation, count: u64) -> Response {
     let as_of = match *operation {
-        Operation::CancelAsOf { as_of, .. } | Operation::RetryAsOf { as_of, .. } => Some(as_of),
-        Operation::CancelWholeGroup { as_of, .. } => as_of,
+        Operation::CancelAll { as_of, .. } | Operation::Retry { as_of, .. } => as_of,
         _ => None,
     };
-    let (group, as_of) = (group_of(operation).map(Value::from), as_of.map(|as_of| as_of_text(as_of).into()));
+    let (group, as_of) = (operation.group().map(Value::from), as_of.map(|as_of| as_of_text(as_of).into()));
     Response::data(success(operation), &present([("count", Some(count.into())), ("group", group), ("asOf", as_of)]))
 }
 
@@ -228,15 +220,13 @@ fn plan(io: &Io, queue: ChannelId, wanted: QueueRequest, owner: Option<Arc<str>>
             let request = acks.request(limit, lease_ms, !wait.is_zero(), details);
             (Purpose::Acks(acks), request)
         }
-        QueueRequest::Lease { limit, lease_ms, wait, acks: None, details } => (
-            Purpose::Single(""),
-            StorageRequest::Take { limit, lease_ms, waits: !wait.is_zero(), worker: details.worker },
-        ),
+        QueueRequest::Lease { limit, lease_ms, wait, acks: None, details } => {
+            (Purpose::Single(""), StorageRequest::take(limit, lease_ms, !wait.is_zero(), details.worker))
+        }
         QueueRequest::ListDead { after, limit } => list_tasks(TaskList::Dead, None, after.map(dead_position), limit),
         QueueRequest::ListTasks { list, group, after, limit } => list_tasks(list, group, after, limit),
-        QueueRequest::GetTask(task) => (Purpose::Task { owner, cancels: false }, StorageRequest::GetTask(task)),
-        QueueRequest::GetTaskOrRecord(task) => {
-            (Purpose::Task { owner, cancels: false }, StorageRequest::GetTaskOrRecord(task))
+        QueueRequest::GetTask { task, finds_record } => {
+            (Purpose::Task { owner, cancels: false }, StorageRequest::GetTask { task, finds_record })
         }
         QueueRequest::ListGroups(query) => (Purpose::Single(""), StorageRequest::Groups(query)),
         QueueRequest::Pause(pause) => {
@@ -247,17 +237,14 @@ fn plan(io: &Io, queue: ChannelId, wanted: QueueRequest, owner: Option<Arc<str>>
         }
         // The user of a task never changes, so it can be checked before the write.
         QueueRequest::Write(Operation::Cancel(task)) if owner.is_some() => {
-            (Purpose::Task { owner, cancels: true }, StorageRequest::GetTask(task))
+            (Purpose::Task { owner, cancels: true }, StorageRequest::GetTask { task, finds_record: false })
         }
         QueueRequest::Write(operation) => {
             let purpose = match operation {
-                Operation::CancelAll(..)
-                | Operation::CancelGroup(..)
-                | Operation::RetryGroup(..)
-                | Operation::CancelWholeGroup { .. }
-                | Operation::CancelAsOf { .. }
-                | Operation::RetryAsOf { .. } => Purpose::Steps(Box::new(operation.clone()), 0),
-                Operation::Retry(None) => Purpose::RetryAll,
+                Operation::Retry { task: None, group: None, as_of: None, .. } => Purpose::RetryAll,
+                Operation::CancelAll { .. } | Operation::Retry { task: None, .. } => {
+                    Purpose::Steps(Box::new(operation.clone()), 0)
+                }
                 _ if let Some(data) = confirmation(&operation) => {
                     Purpose::Confirming(success(&operation), Box::new(data))
                 }

@@ -128,7 +128,7 @@ impl Worker {
         let limit = self.options.prefetch.saturating_sub(self.leases.len() as u32);
         let is_closing = io.cx.is_draining() || io.services.tasks.pending_close(self.conn).is_some();
         if self.demand == Demand::Idle && limit > 0 && has_room && !is_closing {
-            let take = StorageRequest::Take { limit, lease_ms: None, waits: true, worker: self.options.name.clone() };
+            let take = StorageRequest::take(limit, None, true, self.options.name.clone());
             self.demand = Demand::Requested(self.request(io, index, take));
         }
         let retry = if let Demand::RetryAt(at) = self.demand { Some(at) } else { None };
@@ -249,7 +249,7 @@ impl Worker {
             index.abandon(io, command.request);
         }
         if !keeps_leases && !self.leases.is_empty() {
-            let release = Operation::Release(self.leases.iter().copied().collect());
+            let release = Operation::Disconnect(self.leases.iter().copied().collect());
             let request = self.request(io, index, StorageRequest::Write(release));
             index.abandon(io, request);
         }

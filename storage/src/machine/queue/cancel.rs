@@ -7,6 +7,7 @@ use super::census::members;
 use super::dead::Sweep;
 use super::listing::{Selection, TaskReader};
 use super::rows::{EXCLUSIVE, End, GroupId, PARKED, Position, TaskState, read_body, state_key};
+use crate::machine::features::Feature;
 use crate::machine::header::Queue;
 use crate::machine::map::{Direction, Result};
 use crate::machine::rows;
@@ -41,48 +42,28 @@ impl Queue {
         Ok(Ok(Written::Count(1)))
     }
 
-    /// Does one step of deleting the tasks that were selected at the first step.
-    pub(in crate::machine) fn cancel_all(
-        &mut self,
-        update: &mut Update,
-        selection: Selection,
-        progress: Option<Cancellation>,
-    ) -> Result<Outcome> {
-        match (selection.list, selection.group) {
-            (TaskList::Dead | TaskList::Unreported, None) => self.sweep(update, Sweep::Discard, None),
-            (TaskList::Unreported | TaskList::Unswept | TaskList::Finished, _) => Ok(Ok(Written::Count(0))),
-            _ => self.step(update, selection, Sweep::Discard, None, progress),
-        }
-    }
-
-    /// Does one step of retrying the dead letters of a group.
-    pub(in crate::machine) fn retry_group(
-        &mut self,
-        update: &mut Update,
-        group: &str,
-        progress: Option<Cancellation>,
-    ) -> Result<Outcome> {
-        self.step(update, Selection::new(TaskList::Dead, Some(group)), Sweep::Retry, None, progress)
-    }
-
-    /// Does one step of deleting or retrying the tasks that have been in a list since `as_of`.
-    pub(in crate::machine) fn sweep_as_of(
+    /// Does one step of deleting or retrying the tasks that have been in a list since `as_of`, or else since the first step.
+    pub(in crate::machine) fn sweep_list(
         &mut self,
         update: &mut Update,
         selection: Selection,
         sweep: Sweep,
-        as_of: AsOf,
+        as_of: Option<AsOf>,
         progress: Option<Cancellation>,
     ) -> Result<Outcome> {
         match selection.list {
-            _ if as_of.end != update.cursor(as_of.end.offset) => Ok(Err(Refusal::Foreign)),
+            _ if as_of.is_some_and(|as_of| as_of.end != update.cursor(as_of.end.offset)) => Ok(Err(Refusal::Foreign)),
+            TaskList::Dead | TaskList::Unreported if selection.group.is_none() && as_of.is_none() => {
+                self.sweep(update, sweep, None)
+            }
             TaskList::Unreported | TaskList::Unswept | TaskList::Finished => Ok(Ok(Written::Count(0))),
-            _ => self.step(update, selection, sweep, Some(as_of), progress),
+            _ => self.step(update, selection, sweep, as_of, progress),
         }
     }
 
-    /// Does one step of deleting the waiting tasks of a group. Format 8 also marks the leased ones, so that they do not start again.
-    pub(in crate::machine) fn cancel_whole_group(
+    /// Does one step of deleting the waiting tasks of a group. Without `Feature::Successors`, it also marks the leased ones, so that they
+    /// do not start again.
+    pub(in crate::machine) fn cancel_group(
         &mut self,
         update: &mut Update,
         group: GroupId,
@@ -106,7 +87,7 @@ impl Queue {
             match state.position {
                 // It may have been counted as a dead letter, and those stay.
                 _ if as_of.is_some_and(|as_of| is_dead || state.terms.retried_at > Some(as_of.sequence)) => Ok(false),
-                Position::Leased { .. } if update.has_format_9 => Ok(false),
+                Position::Leased { .. } if update.has(Feature::Successors) => Ok(false),
                 Position::Leased { .. } => {
                     state.terms.is_cancelled = true;
                     state.put(update, offset).map(|()| false)
@@ -208,13 +189,13 @@ impl Queue {
 
         for row in self.reader(update).index(selection, after, limit + 1)? {
             let ListPosition([first, second, _]) = row.position;
-            if list == TaskList::Ready && !self.sharing.is_unordered && (first, second) > (time, sequence) {
+            if list == TaskList::Ready && !self.is_unordered && (first, second) > (time, sequence) {
                 break;
             }
             if update.budget == 0
                 && let Some(after) = after
             {
-                self.extra.numbers_leases |= is_judged_by_lease;
+                self.numbers_leases |= is_judged_by_lease;
                 return Ok(Ok(Written::Cancelled(count, Cancellation { time, sequence, after })));
             }
 

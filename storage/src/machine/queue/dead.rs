@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::groups::Joining;
 use super::rows::{End, Position, StartTerms, TaskState, read_body, state_key};
 use crate::machine::clock::Moment;
+use crate::machine::features::Feature;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
 use crate::machine::map::{Map, Result};
@@ -68,7 +69,8 @@ impl Queue {
             Sweep::Retry => {
                 let task = Joining { offset, due: update.due_now(), sizes: None, identity: None };
                 let position = self.join_group(update, state.extra.group, task)?;
-                let retried_at = (update.has_format_8 && state.extra.group.is_some()).then_some(self.sequence);
+                let retried_at =
+                    (update.has(Feature::EntrySequences) && state.extra.group.is_some()).then_some(self.sequence);
                 let terms = StartTerms { retried_at, ..state.terms };
                 self.relink(update, offset, TaskState { attempts: 0, terms, ..state }, position)
             }

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::rows::TaskState;
+use crate::machine::features::Feature;
 use crate::machine::header::Queue;
 use crate::machine::keys::{Key, Table};
 use crate::machine::map::Result;
@@ -43,7 +44,7 @@ impl ErrorRoom {
         store_bytes_max: u64,
         quota: Option<Quota>,
     ) -> Result<Self> {
-        let reserved = if update.has_format_5 { store_bytes_max / 2 } else { 0 };
+        let reserved = if update.has(Feature::ErrorReserve) { store_bytes_max / 2 } else { 0 };
         let mut room = ErrorRoom { error: store_room, with_stack: store_room.saturating_sub(reserved) };
         if let Some(Quota { group, bytes_max }) = quota {
             let left = bytes_max.saturating_sub(groups::charge(update.map, group)?);

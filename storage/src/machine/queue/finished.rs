@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::listing::TaskReader;
 use super::rows::{End, GroupId, Position, TaskState, read_body};
+use crate::machine::features::Feature;
 use crate::machine::header::Queue;
 use crate::machine::map::Result;
 use crate::machine::page::page_bytes;
@@ -64,16 +65,17 @@ impl Queue {
             priority => rows::encode(&key, &(WITH_PRIORITY, priority, row), &frame.0)?,
         };
         let record = NewRecord { channel: update.channel, offset, value, group_hash, time: update.now.time };
-        update.task_records.insert(update.map, record, update.usage, update.has_format_6)?;
-        self.tracking.oldest_record.get_or_insert(update.now.time);
+        let replaces_records = update.has(Feature::RecordReplacement);
+        update.task_records.insert(update.map, record, update.usage, replaces_records)?;
+        self.oldest_record.get_or_insert(update.now.time);
         self.wake_for_records(update);
         Ok(())
     }
 
     /// The log time at which the oldest record is deleted.
     fn next_expiry(&self) -> Option<u64> {
-        let oldest = self.tracking.oldest_record?;
-        Some(if self.keeps_records() { oldest + u64::from(self.tracking.keep_ms) + EXPIRY_DELAY_MS } else { oldest })
+        let oldest = self.oldest_record?;
+        Some(if self.keeps_records() { oldest + u64::from(self.keep_ms) + EXPIRY_DELAY_MS } else { oldest })
     }
 
     fn wake_for_records(&self, update: &mut Update) {
@@ -84,13 +86,9 @@ impl Queue {
 
     pub(super) fn expire_records(&mut self, update: &mut Update) -> Result<()> {
         if self.next_expiry().is_some_and(|time| time <= update.now.time) {
-            let before = if self.keeps_records() {
-                update.now.time.saturating_sub(self.tracking.keep_ms.into())
-            } else {
-                u64::MAX
-            };
-            self.tracking.oldest_record =
-                update.task_records.expire(update.map, update.channel, before, &mut update.budget)?;
+            let before =
+                if self.keeps_records() { update.now.time.saturating_sub(self.keep_ms.into()) } else { u64::MAX };
+            self.oldest_record = update.task_records.expire(update.map, update.channel, before, &mut update.budget)?;
         }
         self.wake_for_records(update);
         Ok(())

@@ -16,7 +16,7 @@ use crate::machine::rows;
 use crate::machine::sessions::Outcome;
 use crate::machine::update::Update;
 use crate::machine::wall_clock::Due;
-use crate::protocol::{ChannelKey, GroupInfo, PAUSED_GROUPS_MAX, Refusal, Written};
+use crate::protocol::{ChannelKey, GroupInfo, LISTED_GROUPS_MAX, PAUSED_GROUPS_MAX, Refusal, Written};
 
 /// The time in the agenda of a pause whose work is unfinished.
 const AT_ONCE: Due = Due(0);
@@ -51,7 +51,7 @@ fn agenda_key(update: &Update, Due(due): Due, group: GroupId) -> Key {
 
 impl Queue {
     fn pause_row(&self, map: &dyn Map, channel: ChannelKey, group: GroupId) -> Result<Option<PauseRow>> {
-        if self.grouping.paused_groups == 0 { Ok(None) } else { rows::get(map, &key(channel, group)) }
+        if self.paused_groups == 0 { Ok(None) } else { rows::get(map, &key(channel, group)) }
     }
 
     /// Returns the ends of a group's pause, if it is paused.
@@ -84,9 +84,9 @@ impl Queue {
             Some(PauseRow { phase: Phase::Resuming, next_step, .. }) => PauseRow { next_step, ..new },
             Some(row) if row.ends.is_empty() => return Ok(Ok(Written::Done)),
             Some(row) => row,
-            None if self.grouping.paused_groups >= PAUSED_GROUPS_MAX => return Ok(Err(Refusal::TooManyPausedGroups)),
+            None if self.paused_groups >= PAUSED_GROUPS_MAX => return Ok(Err(Refusal::TooManyPausedGroups)),
             None => {
-                self.grouping.paused_groups += 1;
+                self.paused_groups += 1;
                 new
             }
         };
@@ -106,7 +106,7 @@ impl Queue {
     /// Does a step of the pauses that have work to do, and makes the queue wake for the others.
     pub(super) fn continue_group_pauses(&mut self, update: &mut Update) -> Result<()> {
         for Due(first) in std::iter::successors(Some(AT_ONCE), |due| due.next_clock()) {
-            while self.grouping.paused_groups > 0 {
+            while self.paused_groups > 0 {
                 let agenda = update.key(Table::PauseAgenda);
                 let range = agenda.clone().with(first)..agenda.all().end;
                 let Some((entry, ())) = rows::first(update.map, &range, 1)?.pop() else { return Ok(()) };
@@ -136,7 +136,7 @@ impl Queue {
         match row.phase {
             Phase::Parking(from) => row.phase = self.park(update, group, from)?,
             Phase::Resuming if self.unpark(update, group)? => {
-                self.grouping.paused_groups -= 1;
+                self.paused_groups -= 1;
                 return update.map.remove(&key);
             }
             Phase::Resuming | Phase::Paused => {}
@@ -154,7 +154,7 @@ impl Queue {
         if !self.is_census_complete() {
             return Ok(Phase::Parking(from));
         }
-        let mut ready = GroupTotals::read(update.map, update.channel, group)?.counts.ready;
+        let mut ready = update.group_totals(group)?.counts.ready;
         let end = if ready > 0 { u64::MAX } else { from };
         for offset in members(update, group, from..end, Direction::Forward, update.budget + 1)? {
             if ready == 0 {
@@ -197,17 +197,19 @@ impl Queue {
 }
 
 impl TaskReader<'_> {
-    /// Returns up to `limit` of the paused groups, the largest of them first.
-    pub(super) fn paused_groups(&self, limit: usize) -> Result<Vec<GroupInfo>> {
-        let mut groups = Vec::new();
-        for (key, row) in rows::first::<PauseRow>(self.map, &Key::table(self.channel, Table::GroupPauses).all(), limit)?
-        {
-            let group = GroupId::at_end_of(&key);
-            let mut totals = GroupTotals::read(self.map, self.channel, group)?;
-            totals.name = totals.name.or(row.name);
-            groups.extend(self.group_info(group, totals)?.filter(|info| info.is_paused));
-        }
-        groups.sort_by_key(|info| std::cmp::Reverse(info.tasks()));
+    /// Returns up to `limit` of the paused groups that follow `after`, in the order of their ids.
+    pub(super) fn paused_groups(&self, after: Option<&str>, limit: u32) -> Result<Vec<GroupInfo>> {
+        let (all, mut groups) = (Key::table(self.channel, Table::GroupPauses).all(), Vec::new());
+        let start = after.map_or(all.start, |name| key(self.channel, GroupId::of(name)).all().end);
+        rows::scan(self.map, &(start..all.end), Direction::Forward, |key, row: PauseRow, _| {
+            if row.phase != Phase::Resuming {
+                let group = GroupId::at_end_of(key);
+                let mut totals = GroupTotals::read(self.map, self.channel, group)?;
+                totals.name = totals.name.or(row.name);
+                groups.extend(self.group_info(group, totals)?);
+            }
+            Ok(groups.len() < limit.min(LISTED_GROUPS_MAX) as usize)
+        })?;
         Ok(groups)
     }
 }

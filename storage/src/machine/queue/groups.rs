@@ -10,6 +10,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::rows::{GroupId, PARKED, Position, TaskState, state_key};
+use crate::machine::features::Feature;
 use crate::machine::header::Queue;
 use crate::machine::keys::{Key, Table};
 use crate::machine::map::{Map, Result};
@@ -82,7 +83,7 @@ impl GroupRow {
         let key = group.key(update, Table::Active);
         match self.active {
             0 => update.map.remove(&key),
-            active if update.has_format_4 => update.put(&key, &(active, Some(&self.waiting))),
+            active if update.has(Feature::StateHints) => update.put(&key, &(active, Some(&self.waiting))),
             active => update.put(&key, &active),
         }
     }
@@ -98,7 +99,7 @@ impl Waiting {
 
     fn pop(&mut self, update: &Update, group: GroupId) -> Result<Option<Upcoming>> {
         if self.upcoming.is_empty() && !self.is_complete {
-            let limit = if update.has_format_4 { upcoming_max() } else { 1 };
+            let limit = if update.has(Feature::StateHints) { upcoming_max() } else { 1 };
             let index = group.key(update, Table::Blocked);
             let blocked = rows::first::<u64>(update.map, &(index.clone()..index.with(PARKED)), limit)?;
             self.is_complete = blocked.len() < limit;
@@ -144,12 +145,12 @@ impl Queue {
         task: Joining,
     ) -> Result<Position> {
         let Joining { offset, due, sizes, identity } = task;
-        let Some(group) = group.filter(|_| !self.sharing.is_unordered) else {
+        let Some(group) = group.filter(|_| !self.is_unordered) else {
             return Ok(self.waiting_position(update, due));
         };
         let new = || GroupRow { active: 0, waiting: Waiting { is_complete: true, ..Waiting::default() } };
         let mut row = rows::get(update.map, &group.key(update, Table::Active))?.unwrap_or_else(new);
-        let is_blocked = row.active >= self.extra.options.group_limit.max(1);
+        let is_blocked = row.active >= self.options.group_limit.max(1);
         // A task that is blocked beyond the listed ones does not change the row, unless a replaceable task is involved.
         let is_changed =
             !is_blocked || row.waiting.is_complete || row.waiting.replaceable.is_some() || identity.is_some();
@@ -175,7 +176,7 @@ impl Queue {
     /// Gives the place of a task that is no longer active to the group's next task.
     pub(super) fn leave_group(&mut self, update: &mut Update, group: GroupId) -> Result<()> {
         let mut row = GroupRow::require(update, group)?;
-        let next = if self.extra.blocked > 0 { row.waiting.pop(update, group)? } else { None };
+        let next = if self.blocked > 0 { row.waiting.pop(update, group)? } else { None };
         row.active = row.active.saturating_sub(next.is_none().into());
         row.put(update, group)?;
         let Some(Upcoming { offset, known }) = next else { return Ok(()) };

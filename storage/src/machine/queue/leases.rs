@@ -1,13 +1,13 @@
 //! The leases of a work queue. A lease gives a task to one worker until a deadline. It ends with an ack, a nack, its expiry or the worker's
-//! disconnection, or when the worker gives the task back.
+//! disconnection, or when the worker releases the task.
 
-use super::census::GroupTotals;
 use super::errors::{ErrorRoom, ErrorRow};
 use super::groups::group_charge;
 use super::rows::{End, GroupId, IndexRow, LeaseStart, Position, TaskState, body_key, read_bodies, state_key};
 use super::successors::restore_superseded;
 use crate::machine::clock::{Moment, after};
 use crate::machine::failure_streak::FailureStreak;
+use crate::machine::features::Feature;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Table};
 use crate::machine::map::Result;
@@ -17,7 +17,7 @@ use crate::machine::serials::{LEASES_RECOGNIZED, Serials};
 use crate::machine::sessions::Outcome;
 use crate::machine::update::{Update, step_rows};
 use crate::machine::wall_clock::{Due, WallClock};
-use crate::protocol::{ChannelKey, DeadReason, Failure, Lease, Nack, Refusal, Task, TaskResult, Written};
+use crate::protocol::{ChannelKey, DeadReason, Failure, Lease, Nack, Pauses, Refusal, Task, TaskResult, Written};
 
 const BACKOFF_MAX_MS: u64 = 900_000;
 /// If the rate limit delays the next lease by more than this, the queue's timer is set. See `keep_time_for_rate`.
@@ -44,7 +44,7 @@ impl Lookup {
 
 impl TaskState {
     /// Whether the last attempt has failed without a nack. Every failure clears `failed_at`, and only a nack sets it again. A lease that
-    /// was given back is no attempt, and changes neither field.
+    /// was released is no attempt, and changes neither field.
     fn was_lease_lost(&self) -> bool {
         self.attempts > 0 && self.failed_at.is_none()
     }
@@ -64,28 +64,28 @@ impl TaskState {
 impl Queue {
     /// Returns how many leases the pause and the limits allow at `time`.
     pub(in crate::machine) fn allowance(&self, time: u64) -> u64 {
-        self.controls.throttle.allowance(self.counts.leased, time)
+        self.throttle.allowance(self.counts.leased, time)
     }
 
     /// Returns whether the change from `old` may let a waiting worker lease a task.
     pub(in crate::machine) fn wakes_workers(&self, old: &Queue) -> bool {
-        let was_held_back = old.controls.throttle.is_in_use() && self.counts.ready > 0;
+        let was_held_back = old.throttle.is_in_use() && self.counts.ready > 0;
         let has_ended_lease = self.counts.leased < old.counts.leased;
-        let has_new_throttle = self.controls.throttle != old.controls.throttle;
+        let has_new_throttle = self.throttle != old.throttle;
         self.counts.ready > old.counts.ready || (was_held_back && (has_ended_lease || has_new_throttle))
     }
 
     /// Sets the queue's timer during a long wait for the rate limit. The leader wakes the waiting workers itself, but writes the passing
     /// time to the log only while a timer is set. Without one, the wait would start again with every new leader.
     pub(super) fn keep_time_for_rate(&self, update: &mut Update) {
-        let next = self.controls.throttle.next_lease(update.now.time);
+        let next = self.throttle.next_lease(update.now.time);
         if let Some(next) = next.filter(|next| next - update.now.time > UNTIMED_WAIT_MS) {
             update.wake_at(next);
         }
     }
 
     pub(in crate::machine) fn is_alarm_due(&self, clock: &WallClock, time: u64) -> bool {
-        self.sharing.alarm > 0 && clock.log_time_of_wall(self.sharing.alarm) <= time.into()
+        self.alarm > 0 && clock.log_time_of_wall(self.alarm) <= time.into()
     }
 
     /// Leases the next ready tasks.
@@ -106,12 +106,12 @@ impl Queue {
 
         let limit = self.allowance(update.now.time).min(limit.into());
         let limit = limit.min(step_rows() as u64) as usize;
-        let tasks = if self.grouping.ranked == 0 && self.grouping.paused_groups == 0 {
+        let tasks = if self.ranked == 0 && self.paused_groups == 0 {
             self.lease_first(update, self.counts.ready.min(limit as u64) as usize, lease_ms, worker)?
         } else {
             self.lease_one_by_one(update, limit, lease_ms, worker)?
         };
-        self.controls.throttle.on_leased(tasks.len() as u64, update.now.time);
+        self.throttle.on_leased(tasks.len() as u64, update.now.time);
         self.keep_time_for_rate(update);
         Ok(tasks)
     }
@@ -175,13 +175,13 @@ impl Queue {
                 attempts: earlier.attempts.saturating_add(1),
                 ..earlier
             };
-            if self.extra.numbers_leases || update.has_format_8 {
+            if self.numbers_leases || update.has(Feature::EntrySequences) {
                 self.sequence += 1;
                 state.extra.entered_at = self.sequence;
             }
             // The clocks of nodes differ, but a task must not seem to start before it was added.
             let start = LeaseStart { time: update.wall_time().map(|now| now.max(body.time)), worker };
-            self.relink_with_start(update, offset, state, leased, update.has_format_5.then_some(start))?;
+            self.relink_with_start(update, offset, state, leased, update.has(Feature::LeaseDetails).then_some(start))?;
             self.note_progress(update);
 
             let task = update.cursor(offset);
@@ -189,7 +189,7 @@ impl Queue {
                 update.serials.map_or(state.leases, |serials| serials.serial(update.channel, task, state.leases));
             let lease = Lease { task, serial };
             // Only format 5 shows that every node can decode the field.
-            let was_lease_lost = update.has_format_5 && earlier.was_lease_lost();
+            let was_lease_lost = update.has(Feature::LeaseDetails) && earlier.was_lease_lost();
             let attempt = state.attempts;
             let time = body.time;
             let priority = state.terms.priority;
@@ -199,8 +199,8 @@ impl Queue {
     }
 
     pub(in crate::machine) fn note_progress(&mut self, update: &Update) {
-        if update.has_format_5 {
-            self.tracking.progressed_at = update.now.time;
+        if update.has(Feature::LeaseDetails) {
+            self.progressed_at = update.now.time;
         }
     }
 
@@ -243,8 +243,8 @@ impl Queue {
                 self.leave_sweep(update, state.position)?;
                 self.delete(update, lease.task.offset, state, End::Acked { result, is_late })?;
                 self.note_progress(update);
-                self.tracking.failures = FailureStreak::default();
-                self.controls.totals.succeeded += u64::from(update.has_format_4);
+                self.failures = FailureStreak::default();
+                self.totals.succeeded += u64::from(update.has(Feature::QueueTotals));
             }
             // The ack of a task that is gone succeeds, but is not counted.
             Lookup::Deleted => {}
@@ -274,30 +274,35 @@ impl Queue {
         })
     }
 
-    /// Ends a lease without using an attempt.
-    pub(in crate::machine) fn give_back(&mut self, update: &mut Update, lease: Lease, due: Due) -> Result<Outcome> {
-        self.change_valid(update, lease, |queue, update, state| {
-            state.attempts = state.attempts.saturating_sub(1);
-            Ok(queue.waiting_position(update, due))
-        })
-    }
-
-    /// Like [`Queue::give_back`], and pauses the task's group until `due`. It does both or neither.
-    pub(in crate::machine) fn give_back_and_pause_group(
+    /// Ends a lease without using an attempt. It also starts the pause until `due`, or does neither.
+    pub(in crate::machine) fn release(
         &mut self,
         update: &mut Update,
         lease: Lease,
         due: Due,
+        pauses: Pauses,
     ) -> Result<Outcome> {
-        let paused = match self.look_up(update, lease)?.valid().map(|state| state.turn_group()) {
-            Ok(Some(group)) => {
-                let name = GroupTotals::read(update.map, update.channel, group)?.name;
-                self.pause_group(update, (group, name), Some(due))?
+        if pauses == Pauses::Group {
+            let paused = match self.look_up(update, lease)?.valid().map(|state| state.turn_group()) {
+                Ok(Some(group)) => {
+                    let name = update.group_totals(group)?.name.clone();
+                    self.pause_group(update, (group, name), Some(due))?
+                }
+                Ok(None) => Err(Refusal::NoGroup),
+                Err(refusal) => Err(refusal),
+            };
+            if paused.is_err() {
+                return Ok(paused);
             }
-            Ok(None) => Err(Refusal::NoGroup),
-            Err(refusal) => Err(refusal),
-        };
-        if paused.is_ok() { self.give_back(update, lease, due) } else { Ok(paused) }
+        }
+        let outcome = self.change_valid(update, lease, |queue, update, state| {
+            state.attempts = state.attempts.saturating_sub(1);
+            Ok(queue.waiting_position(update, due))
+        })?;
+        if pauses == Pauses::Queue && outcome.is_ok() {
+            self.pause(update, Some(due));
+        }
+        Ok(outcome)
     }
 
     pub(in crate::machine) fn extend(
@@ -318,7 +323,7 @@ impl Queue {
     }
 
     /// Fails those of a disconnected worker's leases that are still valid.
-    pub(in crate::machine) fn release(&mut self, update: &mut Update, leases: &[Lease]) -> Result<()> {
+    pub(in crate::machine) fn disconnect(&mut self, update: &mut Update, leases: &[Lease]) -> Result<()> {
         leases.iter().try_for_each(|lease| {
             let outcome = self.change_valid(update, *lease, |queue, update, state| {
                 Ok(queue.fail(update, state, DeadReason::Disconnected, update.now.time, None))
@@ -345,12 +350,12 @@ impl Queue {
 
     /// Moves a task whose lease has ended without an ack to `to`.
     fn end_lease(&mut self, update: &mut Update, offset: u64, mut state: TaskState, to: Position) -> Result<()> {
-        if update.has_format_9 {
+        if update.has(Feature::Successors) {
             restore_superseded(update, offset, &state)?;
         } else if let Some(end) = self.end_instead(update, offset, &state, to)? {
             return self.delete(update, offset, state, end);
         }
-        if matches!(to, Position::Dead { .. }) && update.has_format_8 {
+        if matches!(to, Position::Dead { .. }) && update.has(Feature::Identities) {
             self.leave_successors(update, offset, &state)?;
             state.terms.was_dead |= state.terms.identity.take().is_some();
             self.sequence += 1;
@@ -360,9 +365,9 @@ impl Queue {
     }
 
     fn count_failure(&mut self, update: &Update, state: &mut TaskState) {
-        self.controls.totals.failed += u64::from(update.has_format_4);
-        if update.has_format_6 {
-            self.tracking.failures.on_failure(update.now.time);
+        self.totals.failed += u64::from(update.has(Feature::QueueTotals));
+        if update.has(Feature::FailureStreaks) {
+            self.failures.on_failure(update.now.time);
         }
         state.failed_at = None;
     }

@@ -127,13 +127,13 @@ impl TaskReader<'_> {
     /// Returns the part of an index's range that can have tasks of a group. That is one row if the group is just a timer, so cancelling
     /// it does not examine all others.
     fn narrow(&self, range: Range<Key>, list: TaskList, group: GroupId) -> Result<Option<Range<Key>>> {
-        let (count_max, replaceable) = if self.queue.sharing.is_unordered {
+        let (count_max, replaceable) = if self.queue.is_unordered {
             let row = unordered::GroupRow::read(self.map, self.channel, group)?;
             (row.len_of(list), row.replaceable)
         } else {
             group.activity(self.map, self.channel)?
         };
-        let only = replaceable.filter(|_| count_max == 1 && self.clock.has_format_7());
+        let only = replaceable.filter(|_| count_max == 1 && self.clock.has_wall_delays());
         if let Some(task) = only
             && let Some(TaskState { position, .. }) = rows::get(self.map, &state_key(self.channel, task.offset))?
         {
@@ -141,7 +141,7 @@ impl TaskReader<'_> {
             if range.contains(&key) {
                 return Ok(Some(key.all()));
             }
-            if position.is_active() && !self.queue.sharing.is_unordered {
+            if position.is_active() && !self.queue.is_unordered {
                 return Ok(None);
             }
         }
@@ -234,9 +234,7 @@ impl TaskReader<'_> {
         let start = LeaseStart::read(self.map, self.channel, offset, state.position)?.unwrap_or_default();
         // A shard can decode the field only from format 8 on.
         let due = match state.position {
-            Position::Blocked { due, .. }
-                if self.queue.grouping.first_offset > 0 && !self.clock.is_due(due, self.now.time) =>
-            {
+            Position::Blocked { due, .. } if self.queue.first_offset > 0 && !self.clock.is_due(due, self.now.time) => {
                 self.clock.wall_time(due)
             }
             _ => None,
@@ -274,7 +272,9 @@ impl TaskReader<'_> {
         let examined_max = if selection.group.is_some() { step_rows() } else { limit };
         let (mut tasks, mut bytes, mut last) = (Vec::new(), 0, after);
         let rows = match selection.list {
-            TaskList::Delayed if self.clock.has_format_7() => self.delayed_by_time(selection, after, examined_max + 1),
+            TaskList::Delayed if self.clock.has_wall_delays() => {
+                self.delayed_by_time(selection, after, examined_max + 1)
+            }
             _ => self.index(selection, after, examined_max + 1),
         };
         for (examined, row) in rows?.into_iter().enumerate() {
@@ -305,7 +305,7 @@ impl TaskReader<'_> {
         };
         Ok(QueueStats {
             counts: self.queue.counts,
-            blocked: self.queue.extra.blocked,
+            blocked: self.queue.blocked,
             oldest_ready_ms: next.map(age),
             activity: None,
         })

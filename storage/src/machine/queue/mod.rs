@@ -9,7 +9,6 @@ mod dead;
 mod errors;
 mod finished;
 mod group_pauses;
-mod group_sizes;
 mod groups;
 mod leases;
 mod listing;
@@ -25,6 +24,7 @@ mod superseded;
 mod unordered;
 mod waiting;
 
+pub(super) use census::CensusCache;
 pub(super) use dead::{Sweep, list_dead};
 pub(super) use errors::ErrorRoom;
 pub(crate) use listing::Selection;

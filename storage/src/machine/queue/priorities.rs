@@ -42,8 +42,8 @@ impl Queue {
     /// Whether a task with this state is due, and priorities apply to it.
     fn can_rank(&self, state: &TaskState) -> bool {
         match state.position {
-            Position::Ready { .. } => self.sharing.is_unordered || state.extra.group.is_none(),
-            Position::Blocked { .. } => self.sharing.is_unordered && !state.position.is_held(),
+            Position::Ready { .. } => self.is_unordered || state.extra.group.is_none(),
+            Position::Blocked { .. } => self.is_unordered && !state.position.is_held(),
             _ => false,
         }
     }
@@ -52,7 +52,7 @@ impl Queue {
     #[inline]
     pub(super) fn add_rank(&mut self, update: &mut Update, offset: u64, state: &mut TaskState) -> Result<()> {
         let (was_ranked, is_negative) = (state.terms.is_ranked, state.terms.priority < 0);
-        let needs_rank = was_ranked || state.terms.priority != 0 || self.grouping.negative > 0;
+        let needs_rank = was_ranked || state.terms.priority != 0 || self.negative > 0;
         state.terms.is_ranked = needs_rank && self.can_rank(state);
         if !state.terms.is_ranked {
             return Ok(());
@@ -60,13 +60,13 @@ impl Queue {
         if let Position::Ready { time, .. } = &mut state.position
             && is_negative
             && !was_ranked
-            && !self.sharing.is_unordered
+            && !self.is_unordered
         {
             // The end of its delay may precede tasks that have no rank.
             *time = update.now.time;
         }
-        self.grouping.ranked += 1;
-        self.grouping.negative += u32::from(is_negative);
+        self.ranked += 1;
+        self.negative += u32::from(is_negative);
         update.put(&rank_key(update, offset, state), &offset)
     }
 
@@ -75,8 +75,8 @@ impl Queue {
         if !state.terms.is_ranked {
             return Ok(());
         }
-        self.grouping.ranked = self.grouping.ranked.saturating_sub(1);
-        self.grouping.negative = self.grouping.negative.saturating_sub((state.terms.priority < 0).into());
+        self.ranked = self.ranked.saturating_sub(1);
+        self.negative = self.negative.saturating_sub((state.terms.priority < 0).into());
         update.map.remove(&rank_key(update, offset, state))
     }
 
@@ -104,11 +104,11 @@ impl Queue {
     }
 
     fn give_turn_to_best(&mut self, update: &mut Update, head: Stored) -> Result<TaskState> {
-        if self.grouping.ranked == 0 || !self.can_rank(&head.1) {
+        if self.ranked == 0 || !self.can_rank(&head.1) {
             return Ok(head.1);
         }
         let group = head.1.turn_group().unwrap_or(GroupId::NONE);
-        let is_exclusive_possible = self.sharing.is_unordered && group != GroupId::NONE;
+        let is_exclusive_possible = self.is_unordered && group != GroupId::NONE;
         let row = is_exclusive_possible.then(|| unordered::GroupRow::read(update.map, update.channel, group));
         let row = row.transpose()?;
 
@@ -153,7 +153,7 @@ impl Queue {
         for ((offset, state), _) in &moves {
             self.unlink_with_state(update, *offset, state)?;
         }
-        if self.sharing.is_unordered {
+        if self.is_unordered {
             unordered::GroupRow::exchange(update, &moves)?;
         }
         for ((offset, mut state), to) in moves {

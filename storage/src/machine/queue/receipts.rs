@@ -51,7 +51,7 @@ impl TaskParts<'_> {
 impl Queue {
     pub(in crate::machine) fn put_receipt(&mut self, update: &mut Update, offset: u64, terms: Receipt) -> Result<()> {
         let expires = after(update.now.time, KEY_AGE_MS);
-        self.grouping.has_receipts = true;
+        self.has_receipts = true;
         update.charged += RECEIPT_CHARGE;
         update.wake_at(expires + COLLECTION_DELAY_MS);
         update.put(&update.key(Table::Receipts).with(offset), &ReceiptRow { terms, expires })
@@ -75,7 +75,7 @@ impl Queue {
         offset: u64,
         group: Option<&str>,
     ) -> Result<Option<StoredTerms>> {
-        if !(1..=offset).contains(&self.grouping.first_offset) {
+        if !(1..=offset).contains(&self.first_offset) {
             return Ok(None);
         }
         let row = rows::get::<ReceiptRow>(update.map, &update.key(Table::Receipts).with(offset))?;
@@ -85,10 +85,10 @@ impl Queue {
 
     /// Removes some expired rows, and sets the timer for the rest.
     pub(super) fn expire_receipts(&mut self, update: &mut Update) -> Result<()> {
-        while self.grouping.has_receipts {
+        while self.has_receipts {
             let first = rows::first::<ReceiptRow>(update.map, &update.key(Table::Receipts).all(), 1)?.pop();
             match first {
-                None => self.grouping.has_receipts = false,
+                None => self.has_receipts = false,
                 Some((key, row)) if row.expires <= update.now.time && update.budget > 0 => {
                     update.spend(1);
                     update.refund(RECEIPT_CHARGE);

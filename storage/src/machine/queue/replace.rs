@@ -9,6 +9,7 @@ use super::rows::{End, GroupId, Position, TaskState, state_key};
 use super::successors::find_latest;
 use super::unordered;
 use super::waiting::TaskParts;
+use crate::machine::features::Feature;
 use crate::machine::header::Queue;
 use crate::machine::map::Result;
 use crate::machine::rows;
@@ -26,7 +27,7 @@ pub(super) struct Replaced {
 impl Queue {
     /// Returns the last task that has joined a group, if it was added with this identity. It may have left the queue since.
     pub(super) fn replaceable(&self, update: &Update, group: GroupId, identity: u128) -> Result<Option<Replaceable>> {
-        let replaceable = if self.sharing.is_unordered {
+        let replaceable = if self.is_unordered {
             unordered::GroupRow::read(update.map, update.channel, group)?.replaceable
         } else {
             group.activity(update.map, update.channel)?.1
@@ -35,7 +36,7 @@ impl Queue {
 
         // Version 0.5 may have restored a backup, and added tasks without updating the group's row. It also
         // dropped the totals, so the row is trusted only if its task is among the newest ones, which the totals have counted.
-        let is_outdated = task.offset + self.controls.totals.added <= self.last;
+        let is_outdated = task.offset + self.totals.added <= self.last;
         if is_outdated || task.identity != identity {
             return Ok(None);
         }
@@ -51,7 +52,7 @@ impl Queue {
         parts: TaskParts,
     ) -> Result<Option<Replaced>> {
         let (Some(group), Some(identity)) = (group, identity) else { return Ok(None) };
-        let has_any_place = self.sharing.is_unordered && parts.supersedes(update);
+        let has_any_place = self.is_unordered && parts.supersedes(update);
         let latest = if has_any_place { find_latest(update, group, identity)? } else { None };
         let task = match latest {
             Some(offset) => Some(Replaceable { offset, identity }),
@@ -60,7 +61,8 @@ impl Queue {
         let Some(task) = task else { return Ok(None) };
         let is_waiting = |state: TaskState| !matches!(state.position, Position::Leased { .. } | Position::Dead { .. });
         let replaces_retry = |old: TaskState| {
-            !update.has_format_9 && (wait.until().is_some() || parts.supersedes(update) && !old.terms.was_dead)
+            !update.has(Feature::Successors)
+                && (wait.until().is_some() || parts.supersedes(update) && !old.terms.was_dead)
         };
         match rows::get::<TaskState>(update.map, &state_key(update.channel, task.offset))? {
             Some(state) if state.leases == 0 || replaces_retry(state) && is_waiting(state) => {
@@ -101,13 +103,13 @@ impl Queue {
     ) -> Result<Position> {
         self.remove_rows(update, old.task.offset, old.state, End::Replaced)?;
         let is_timer = wait.until().is_some();
-        let inherits = !update.has_format_9 && !is_timer && old.state.has_started();
-        if update.has_format_9 {
+        let inherits = !update.has(Feature::Successors) && !is_timer && old.state.has_started();
+        if update.has(Feature::Successors) {
             self.follow_latest(update, (old.group, old.task.identity), (offset, new))?;
         } else if inherits {
             new.inherit(&old.state);
         }
-        if update.has_format_8 {
+        if update.has(Feature::Identities) {
             new.terms.first_offset = old.state.terms.first_offset.or(Some(old.task.offset));
         }
         let is_earlier = |old_due| update.wall_clock.log_time(due) < update.wall_clock.log_time(old_due);
@@ -115,7 +117,7 @@ impl Queue {
         let is_demoted = new.terms.priority < 0 && old.state.terms.priority >= 0;
         let position = match old.state.position {
             Position::Blocked { group, sequence, due: old_due }
-                if !self.sharing.is_unordered && !old.state.position.is_active() =>
+                if !self.is_unordered && !old.state.position.is_active() =>
             {
                 Position::Blocked { group, sequence, due: if wins(old_due) { due } else { old_due } }
             }
@@ -130,7 +132,7 @@ impl Queue {
         };
 
         let task = Replaceable { offset, ..old.task };
-        if self.sharing.is_unordered {
+        if self.is_unordered {
             return self.take_turn(update, (offset, new), Some(old.state.position), position, Some(task));
         }
         old.group.on_replaced(update, old.task.offset, task).map(|()| position)

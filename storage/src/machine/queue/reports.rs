@@ -17,20 +17,20 @@ const QUEUES_MAX: usize = 256;
 
 impl Queue {
     pub(super) fn mark_unreported(&mut self, update: &mut Update, offset: u64) -> Result<()> {
-        if self.extra.options.report_as.is_none() {
+        if self.options.report_as.is_none() {
             return Ok(());
         }
-        self.extra.unreported += 1;
+        self.unreported += 1;
         update.charged += MARK_CHARGE;
         update.put(&update.key(Table::Unreported).with(offset), &offset)
     }
 
     pub(super) fn unmark(&mut self, update: &mut Update, offset: u64) -> Result<()> {
         let key = update.key(Table::Unreported).with(offset);
-        if self.extra.unreported == 0 || update.map.get(&key)?.is_none() {
+        if self.unreported == 0 || update.map.get(&key)?.is_none() {
             return Ok(());
         }
-        self.extra.unreported -= 1;
+        self.unreported -= 1;
         update.refund(MARK_CHARGE);
         update.map.remove(&key)
     }

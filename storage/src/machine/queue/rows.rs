@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::clock::Moment;
+use crate::machine::features::Feature;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
 use crate::machine::map::{Direction, Map, Result};
@@ -106,7 +107,7 @@ pub(super) struct TaskState {
 /// A task's offset and its state.
 pub(super) type Stored = (u64, TaskState);
 
-/// The part of a task's state that format 8 has added. It decides when the task starts, and whether it starts again.
+/// What decides when the task starts, and whether it starts again.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct StartTerms {
     pub(super) priority: i8,
@@ -129,7 +130,7 @@ pub(super) struct StartTerms {
     pub(super) retried_at: Option<u64>,
 }
 
-/// The part of a task's state that format 7 has added.
+/// How a task shares the places and the size of a group.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct Membership {
     /// In an unordered queue: whether the task was added as a replacement, and so must not run beside another one of its group.
@@ -203,7 +204,7 @@ impl TaskState {
 }
 
 /// The first 128 bits of the SHA-256 digest of a group's name.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(in crate::machine) struct GroupId([u64; 2]);
 
 impl GroupId {
@@ -453,7 +454,7 @@ impl Queue {
             Position::Delayed { .. } => Some(&mut self.counts.delayed),
             Position::Leased { .. } => Some(&mut self.counts.leased),
             Position::Dead { epoch, .. } => (epoch == self.dead_epoch).then_some(&mut self.counts.dead),
-            Position::Blocked { .. } => Some(&mut self.extra.blocked),
+            Position::Blocked { .. } => Some(&mut self.blocked),
         }
     }
 
@@ -470,7 +471,7 @@ impl Queue {
         mut state: TaskState,
     ) -> Result<Position> {
         // An unordered queue has done this when it chose the position, because the group's row counts its parked tasks.
-        if matches!(state.position, Position::Ready { .. }) && !self.sharing.is_unordered {
+        if matches!(state.position, Position::Ready { .. }) && !self.is_unordered {
             state.position = match self.holding_place(update, offset, &state)? {
                 Some(held) => held,
                 None => self.parking_place(update, &state)?.unwrap_or(state.position),
@@ -478,9 +479,9 @@ impl Queue {
         }
         self.add_rank(update, offset, &mut state)?;
         let is_ready = matches!(state.position, Position::Ready { .. });
-        let is_new = update.has_format_4 && state.leases == 0 && is_ready && state.is_plain();
+        let is_new = update.has(Feature::StateHints) && state.leases == 0 && is_ready && state.is_plain();
         let never_leased = is_new.then_some(());
-        if is_ready && self.sharing.is_unordered {
+        if is_ready && self.is_unordered {
             self.put_index_row(update, offset, (offset, never_leased, Some(update.now.time)), state.position)?;
         } else {
             self.put_index_row(update, offset, IndexRow { offset, never_leased, ready_at: None }, state.position)?;
@@ -514,7 +515,7 @@ impl Queue {
             Position::Delayed { due, .. } => self.wake_when(update, due),
             Position::Leased { deadline } => update.wake_at(deadline.time),
             Position::Dead { .. } => {
-                self.controls.totals.dead += u64::from(update.has_format_4);
+                self.totals.dead += u64::from(update.has(Feature::QueueTotals));
                 self.mark_unreported(update, offset)?;
             }
             Position::Ready { .. } | Position::Blocked { .. } => {}
@@ -544,7 +545,7 @@ impl Queue {
 
     /// Moves a task to another position, and stores its state.
     pub(super) fn relink(&mut self, update: &mut Update, offset: u64, state: TaskState, to: Position) -> Result<()> {
-        if update.has_format_5 && matches!(to, Position::Dead { .. }) {
+        if update.has(Feature::LeaseDetails) && matches!(to, Position::Dead { .. }) {
             let start = LeaseStart::read(update.map, update.channel, offset, state.position)?;
             self.relink_with_start(update, offset, state, to, start)?;
         } else {
@@ -553,7 +554,7 @@ impl Queue {
             self.link_moved(update, offset, state, position)?;
         }
         match state.extra.group {
-            _ if self.sharing.is_unordered => Ok(()),
+            _ if self.is_unordered => Ok(()),
             Some(group) if state.position.is_active() && !to.is_active() => self.leave_group(update, group),
             _ => Ok(()),
         }
@@ -587,7 +588,6 @@ impl Queue {
             self.record(update, offset, state, end)?;
         }
         self.unlink_with_state(update, offset, &state)?;
-        self.uncount(update, offset, &state)?;
         self.remove_from_census(update, offset, &state)?;
         self.leave_successors(update, offset, &state)?;
         self.remove_error(update, offset, &mut state)?;
@@ -603,10 +603,10 @@ impl Queue {
         self.remove_rows(update, offset, state, end)?;
         if self.size == 0 {
             self.frame_max = 0;
-            self.extra.numbers_leases = false;
+            self.numbers_leases = false;
         }
         match state.extra.group {
-            _ if self.sharing.is_unordered => self.leave_turns(update, &state),
+            _ if self.is_unordered => self.leave_turns(update, &state),
             Some(group) if state.position.is_active() => self.leave_group(update, group),
             Some(group) if matches!(state.position, Position::Blocked { .. }) => {
                 group.on_blocked_deleted(update, offset)
@@ -630,7 +630,7 @@ impl Queue {
     pub(super) fn wake_when(&mut self, update: &mut Update, due: Due) {
         match update.wall_clock.deadline(due) {
             Deadline::Wall(time) if !update.is_due(due) => {
-                let alarm = &mut self.sharing.alarm;
+                let alarm = &mut self.alarm;
                 // 0 stands for no alarm, but a client can name that time too.
                 *alarm = if *alarm == 0 { time } else { time.min(*alarm) }.max(1);
             }

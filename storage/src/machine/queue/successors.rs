@@ -9,6 +9,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::rows::{GroupId, HELD, Position, Stored, TaskState, state_key};
+use crate::machine::features::Feature;
 use crate::machine::header::Queue;
 use crate::machine::keys::{Key, Table};
 use crate::machine::map::Result;
@@ -112,7 +113,7 @@ impl Queue {
             None => self
                 .replaceable(update, group, identity)?
                 .map(|task| task.offset)
-                .filter(|offset| *offset < self.grouping.first_offset),
+                .filter(|offset| *offset < self.first_offset),
         };
         let Some(offset) = latest else { return Ok(None) };
         let state = rows::get::<TaskState>(update.map, &state_key(update.channel, offset))?;
@@ -143,7 +144,7 @@ impl Queue {
         offset: u64,
         state: &TaskState,
     ) -> Result<Option<Position>> {
-        let has_list = update.has_format_9 && state.terms.identity.is_some();
+        let has_list = update.has(Feature::Successors) && state.terms.identity.is_some();
         let Some(group) = state.extra.group.filter(|_| has_list) else { return Ok(None) };
         Ok(Links::read(update, offset)?.predecessor.map(|_| {
             self.sequence += 1;

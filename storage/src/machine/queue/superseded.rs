@@ -91,7 +91,7 @@ impl Queue {
         state.inherit(old);
         let Position::Delayed { due: backoff, .. } = retry else { return state.put(update, offset) };
         let to = match state.position {
-            Position::Blocked { group, sequence, due } if !self.sharing.is_unordered && !state.position.is_parked() => {
+            Position::Blocked { group, sequence, due } if !self.is_unordered && !state.position.is_parked() => {
                 Position::Blocked { group, sequence, due: later(update, due, backoff) }
             }
             Position::Delayed { due, .. } => self.waiting_position(update, later(update, due, backoff)),

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::groups::Replaceable;
 use super::rows::{EXCLUSIVE, GroupId, Position, Stored, TaskState, state_key};
+use crate::machine::features::Feature;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
 use crate::machine::map::{Map, Result};
@@ -67,7 +68,7 @@ impl GroupRow {
             update.map.remove(&key)
         } else if !self.vacant_rounds.is_empty() && self.ready > 0 && self.holders.parked > 0 {
             update.put(&key, &(self, Some(&self.holders), Some(&self.vacant_rounds)))
-        } else if update.has_format_8 && self.holders != Holders::default() {
+        } else if update.has(Feature::GroupHolders) && self.holders != Holders::default() {
             update.put(&key, &(self, Some(&self.holders)))
         } else {
             update.put(&key, self)
@@ -138,7 +139,7 @@ impl GroupRow {
 
 impl Queue {
     fn has_place(&self, group: GroupId, row: &GroupRow, is_exclusive: bool) -> bool {
-        let limit = self.extra.options.group_limit.max(1).into();
+        let limit = self.options.group_limit.max(1).into();
         let is_below_limit = group == GroupId::NONE || row.ready + row.leased + row.holders.parked < limit;
         is_below_limit && !(is_exclusive && row.is_exclusive_place_taken)
     }
@@ -164,7 +165,7 @@ impl Queue {
             return Ok(parked);
         }
         // The current round takes no more tasks, so it ends. The upper bound gives back the turns of cancelled tasks.
-        let first = self.sharing.round + 1;
+        let first = self.round + 1;
         row.vacant_rounds.start = row.vacant_rounds.start.max(first);
         if state.position.is_parked()
             && let Some(round) = row.vacant_rounds.next()
@@ -174,7 +175,8 @@ impl Queue {
         // A task with a negative priority must still follow all ready tasks of its group, as `priorities` explains.
         let follows_all = state.terms.priority < 0 && row.ready > 0;
         let round = (row.last_round + 1).clamp(first, if follows_all { u64::MAX } else { first + row.ready });
-        row.last_round = if update.has_format_8 && row.ready > 0 { round.max(row.last_round) } else { round };
+        row.last_round =
+            if update.has(Feature::GroupHolders) && row.ready > 0 { round.max(row.last_round) } else { round };
         Ok(Position::Ready { time: round, sequence: self.sequence })
     }
 
@@ -231,12 +233,12 @@ impl Queue {
                 self.unblock(update, group, &mut row)?;
                 self.next_turn(update, group, &mut row, (offset, state))?
             }
-            (Some(Position::Ready { time: round, .. }), _) if to.is_parked() && update.has_format_9 => {
+            (Some(Position::Ready { time: round, .. }), _) if to.is_parked() && update.has(Feature::VacantRounds) => {
                 row.vacant_rounds = 0..row.vacant_rounds.end.max(round + 1);
                 to
             }
             (Some(Position::Ready { time: round, .. }), Position::Leased { .. }) => {
-                self.sharing.round = round;
+                self.round = round;
                 to
             }
             _ => to,
@@ -258,11 +260,7 @@ impl Queue {
         state: &TaskState,
         to: Position,
     ) -> Result<Position> {
-        if self.sharing.is_unordered {
-            self.take_turn(update, (offset, state), Some(state.position), to, None)
-        } else {
-            Ok(to)
-        }
+        if self.is_unordered { self.take_turn(update, (offset, state), Some(state.position), to, None) } else { Ok(to) }
     }
 
     /// Takes a deleted task out of its group's row.

@@ -5,6 +5,7 @@ use super::rows::{
     Body, GroupId, LongBody, Membership, Position, StartTerms, TASK_CHARGE, TaskState, read_body, state_key,
 };
 use super::successors::{set_latest, short_identity};
+use crate::machine::features::Feature;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Table};
 use crate::machine::map::Result;
@@ -40,7 +41,7 @@ impl<'a> TaskParts<'a> {
 
     /// Whether a task with an identity becomes the latest one with it. See `successors`.
     pub(super) fn supersedes(self, update: &Update) -> bool {
-        update.has_format_8 && self.options.run.is_none()
+        update.has(Feature::Identities) && self.options.run.is_none()
     }
 }
 
@@ -48,7 +49,7 @@ impl Queue {
     /// Returns how many bytes these tasks would count against the storage limits, or why the queue cannot take them.
     pub(in crate::machine) fn admit(
         &self,
-        update: &Update,
+        update: &mut Update,
         tasks: &[Message],
         parts: TaskParts,
     ) -> Result<std::result::Result<u64, Refusal>> {
@@ -86,15 +87,15 @@ impl Queue {
     }
 
     pub(in crate::machine) fn append(&mut self, update: &mut Update, append: &Append, parts: TaskParts) -> Result<()> {
-        let (owner, is_unordered) = (parts.options.owner.as_deref().map(GroupId::of), self.sharing.is_unordered);
-        if update.has_format_8 {
+        let (owner, is_unordered) = (parts.options.owner.as_deref().map(GroupId::of), self.is_unordered);
+        if update.has(Feature::Census) {
             self.start_census(update);
         }
         let tasks = append.messages.iter().zip(parts.expand()).zip(parts.priorities());
         for ((Message { size, frame }, (name, terms)), priority) in tasks {
             let due = update.wall_clock.due(terms.wait, append.time, update.now.time);
             self.last += 1;
-            self.controls.totals.added += u64::from(update.has_format_4);
+            self.totals.added += u64::from(update.has(Feature::QueueTotals));
             self.size += 1;
             self.bytes += u64::from(*size);
             self.frame_max = self.frame_max.max(frame.0.len() as u64);
@@ -107,7 +108,7 @@ impl Queue {
             let is_prioritized = is_unordered || group.is_none();
             let start_terms = StartTerms {
                 priority: if is_prioritized { priority } else { 0 },
-                shares_owners_turn: update.has_format_8 && is_unordered && membership.owner.is_some(),
+                shares_owners_turn: update.has(Feature::OwnerTurns) && is_unordered && membership.owner.is_some(),
                 identity: identity.filter(|_| group.is_some() && parts.supersedes(update)).map(short_identity),
                 ..StartTerms::default()
             };
@@ -115,10 +116,10 @@ impl Queue {
             let mut state = TaskState { membership, terms: start_terms, ..unplaced };
             let position = self.place(update, (offset, &mut state), (terms, due), parts)?;
 
-            let has_state = group.is_some() || is_unordered || !state.is_plain() || self.grouping.negative > 0;
+            let has_state = group.is_some() || is_unordered || !state.is_plain() || self.negative > 0;
             let first_position = match position {
                 Position::Ready { time, sequence } if !has_state => (time, sequence),
-                _ if has_state && update.wall_clock.has_format_7() => (0, 0),
+                _ if has_state && update.wall_clock.has_wall_delays() => (0, 0),
                 _ => (due.0, self.sequence),
             };
             // `serials` is set once the store has a lease key, which shows that every replica can read a `LongBody`.
@@ -126,7 +127,7 @@ impl Queue {
                 .then(|| LongBody { first_position, group: name.map(str::to_owned) });
             Body { size: *size, time: append.time, long }.put(update, offset, &frame.0)?;
             if has_state {
-                self.count_new(update, offset, &state)?;
+                self.count_without_census(update, offset, &state, 1)?;
                 state.position = self.link_with_state(update, offset, TaskState { position, ..state })?;
                 self.add_to_census(update, offset, &state, name.or(parts.options.owner.as_deref()))?;
                 set_latest(update, offset, &state, terms.wait.until().is_some())?;
@@ -151,13 +152,13 @@ impl Queue {
             if let Some(old) = self.find_replaced(update, group, terms, parts)? {
                 return self.replace(update, old, (offset, state), (terms.wait, due));
             }
-            if update.has_format_9 {
+            if update.has(Feature::Successors) {
                 self.succeed(update, identified, (offset, state), terms.wait)?;
             } else {
                 due = self.supersede(update, identified, state, (terms.wait.until().is_some(), due))?;
             }
         }
-        if self.sharing.is_unordered {
+        if self.is_unordered {
             let wanted = self.waiting_position(update, due);
             let replaceable = identity.map(|identity| Replaceable { offset, identity });
             return self.take_turn(update, (offset, state), None, wanted, replaceable);
@@ -188,7 +189,7 @@ impl Queue {
         let mut from = (self.counts.delayed > 0).then_some(Due(0));
         while let Some(head) = from.map_or(Ok(None), |from| first_delayed(update, from))? {
             heads.push(head);
-            from = head.due.next_clock().filter(|_| update.wall_clock.has_format_7());
+            from = head.due.next_clock().filter(|_| update.wall_clock.has_wall_delays());
         }
 
         let order = |update: &Update, head: &DelayedRow| (update.wall_clock.log_time(head.due), head.sequence);
@@ -211,7 +212,7 @@ impl Queue {
     fn promote(&mut self, update: &mut Update, DelayedRow { due, sequence, offset }: DelayedRow) -> Result<()> {
         let (delayed, state) =
             (Position::Delayed { due, sequence }, rows::get(update.map, &state_key(update.channel, offset))?);
-        if !update.wall_clock.has_format_7() {
+        if !update.wall_clock.has_wall_delays() {
             let ready = Position::Ready { time: due.0, sequence };
             return match state {
                 Some(state) => self.relink(update, offset, state, ready),

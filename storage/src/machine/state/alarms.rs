@@ -6,7 +6,6 @@ use crate::machine::header::Content;
 use crate::machine::inventory;
 use crate::machine::keys::Space;
 use crate::machine::map::{Map, Result, StoreError};
-use crate::machine::summary::FORMAT_7;
 use crate::machine::update::step_rows;
 use crate::machine::wall_clock::ClockReading;
 use crate::protocol::ChannelKey;
@@ -16,7 +15,6 @@ pub(super) const CHANNEL_ROWS: usize = 8;
 
 impl Machine {
     pub(super) fn set_clock(&mut self, map: &mut dyn Map, reading: Option<ClockReading>) -> Result<()> {
-        self.format = self.format.max(FORMAT_7);
         self.wall_clock.set(map, reading, self.now.time, self.totals.tasks.delayed > 0)
     }
 
@@ -51,8 +49,8 @@ impl Machine {
             && budget > 0
         {
             budget = self.update(map, channel, effects, |header, update, _| match &mut header.content {
-                Content::Queue(queue) if queue.sharing.alarm == due.time => {
-                    queue.sharing.alarm = 0;
+                Content::Queue(queue) if queue.alarm == due.time => {
+                    queue.alarm = 0;
                     update.budget = budget;
                     queue.on_timer(update).map(|()| update.budget.saturating_sub(TIMER_ROWS))
                 }

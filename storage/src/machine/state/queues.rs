@@ -7,10 +7,10 @@ use super::Machine;
 use crate::machine::clock::Moment;
 use crate::machine::earlier_logs;
 use crate::machine::entry::Effect;
-use crate::machine::header::{Content, Queue, QueueControls};
+use crate::machine::features::Feature;
+use crate::machine::header::{Content, Queue};
 use crate::machine::map::{Map, Result};
 use crate::machine::queue::{self, Selection, TaskReader};
-use crate::machine::summary::FORMAT_8;
 use crate::protocol::{
     ChannelKey, Cursor, DeadLetter, Lease, ListPosition, QueueActivity, QueueStats, Refusal, Task, TaskInfo, TaskList,
     TaskResult,
@@ -104,7 +104,7 @@ impl Machine {
         Ok(Backlog {
             ready,
             allowance: queue.allowance(time),
-            held_until: if ready > 0 { queue.controls.throttle.next_lease(time) } else { None },
+            held_until: if ready > 0 { queue.throttle.next_lease(time) } else { None },
             frame_max: queue.frame_max,
             is_due: header.timer.is_some_and(|timer| timer <= self.now.at(time))
                 || queue.is_alarm_due(&self.wall_clock, time),
@@ -121,25 +121,25 @@ impl Machine {
         time: u64,
     ) -> Result<QueueActivity> {
         let (header, time) = (self.headers.get(map, channel)?, time.max(self.now.time));
-        let QueueControls { throttle, totals } = header.queue_controls();
+        let Queue { throttle, totals, progressed_at, failures, pause_ends, paused_groups, .. } =
+            header.queue().copied().unwrap_or_default();
         // A queue at its concurrency limit does count as stalled, because its workers may hang.
         let is_held_back = throttle.is_paused() || throttle.next_lease(time).is_some();
         let waited_ms = stats.oldest_ready_ms.filter(|_| !is_held_back).unwrap_or(0);
-        let progressed_at = header.queue_tracking().progressed_at;
         let since = throttle.next_lease(progressed_at).unwrap_or(progressed_at);
         let stalled_ms = Some(waited_ms.min(time.saturating_sub(since)));
         // A paused queue does not count as failing, because an operator has dealt with it. Nor does one with only dead letters.
         let is_working = !throttle.is_paused() && stats.counts.ready + stats.counts.delayed + stats.counts.leased > 0;
-        let failing_ms = Some(if is_working { header.queue_tracking().failures.duration_ms(time) } else { 0 });
+        let failing_ms = Some(if is_working { failures.duration_ms(time) } else { 0 });
         Ok(QueueActivity {
             is_paused: throttle.is_paused(),
             waiting_workers,
             totals,
             stalled_ms,
             failing_ms,
-            paused_until: header.queue_sharing().pause_ends.wall_time(&self.wall_clock),
-            as_of: (self.format >= FORMAT_8).then(|| self.as_of(channel, &header.content)),
-            paused_groups: header.queue_grouping().paused_groups,
+            paused_until: pause_ends.wall_time(&self.wall_clock),
+            as_of: self.has(Feature::EntrySequences).then(|| self.as_of(channel, &header.content)),
+            paused_groups,
         })
     }
 

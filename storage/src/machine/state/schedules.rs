@@ -1,11 +1,11 @@
 //! The state machine's checks and queries for schedules (recurring tasks). An *offer* is a node's request to add a schedule's due run.
 
 use super::Machine;
+use crate::machine::features::Feature;
 use crate::machine::header::Content;
 use crate::machine::map::{Map, Result};
 use crate::machine::queue::{NamedRow, stored_schedules};
 use crate::machine::sessions::Outcome;
-use crate::machine::summary::{FORMAT_5, FORMAT_7};
 use crate::protocol::{
     AppendOptions, ChannelKey, LastRun, RunState, ScheduleChange, ScheduleDefinition, SchedulePosition, ScheduleQuery,
     ScheduledRun, StoredSchedule, Written,
@@ -21,7 +21,7 @@ impl Machine {
             }
             Some(ScheduledRun::Configured(_) | ScheduledRun::Stored(..)) => !self.schedule_import.start(map)?,
             // It would only see its queue's row.
-            Some(ScheduledRun::InQueue(_)) => self.format >= FORMAT_5,
+            Some(ScheduledRun::InQueue(_)) => self.has(Feature::NamedSchedules),
             None => false,
         };
         Ok(is_postponed.then_some(Written::OfferAgain))
@@ -30,7 +30,9 @@ impl Machine {
     /// Removes the stored definition of a schedule that the configuration has too. Returns whether there was one.
     fn take_over(&mut self, map: &mut dyn Map, group: &str) -> Result<bool> {
         match group.strip_prefix(ScheduleDefinition::GROUP_PREFIX) {
-            Some(name) if self.format >= FORMAT_7 => stored_schedules::remove(map, name, &mut self.totals.bytes),
+            Some(name) if self.has(Feature::StoredSchedules) => {
+                stored_schedules::remove(map, name, &mut self.totals.bytes)
+            }
             _ => Ok(false),
         }
     }

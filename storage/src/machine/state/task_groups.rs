@@ -1,4 +1,4 @@
-//! The switch to storage format 8, and the query for the groups of a work queue.
+//! The start of the census in a store that has tasks, and the query for the groups of a work queue.
 
 use super::Machine;
 use super::alarms::CHANNEL_ROWS;
@@ -6,7 +6,6 @@ use crate::machine::entry::Effect;
 use crate::machine::header::Content;
 use crate::machine::keys::{Key, Space};
 use crate::machine::map::{Map, Result};
-use crate::machine::summary::FORMAT_8;
 use crate::machine::update::step_rows;
 use crate::machine::{inventory, rows};
 use crate::protocol::{AsOf, ChannelKey, GroupInfo, GroupList, GroupQuery, QueueCounts};
@@ -17,12 +16,7 @@ pub(super) fn first_unvisited(map: &dyn Map) -> Result<Option<ChannelKey>> {
 }
 
 impl Machine {
-    pub(super) fn use_format_8(&mut self, map: &mut dyn Map) -> Result<()> {
-        if self.format >= FORMAT_8 {
-            return Ok(());
-        }
-        self.set_clock(map, None)?;
-        self.format = FORMAT_8;
+    pub(super) fn start_census(&mut self, map: &mut dyn Map) -> Result<()> {
         self.set_unvisited(map, (self.totals.tasks != QueueCounts::default()).then_some(ChannelKey(0)))
     }
 
@@ -64,12 +58,13 @@ impl Machine {
     }
 
     pub(crate) fn task_groups(
-        &self,
-        map: &dyn Map,
+        &mut self,
+        map: &mut dyn Map,
         channel: ChannelKey,
         query: GroupQuery,
         time: u64,
     ) -> Result<GroupList> {
+        self.census.flush(map)?;
         let as_of = self.as_of(channel, &self.headers.get(map, channel)?.content);
         Ok(match (self.tasks(map, channel, time)?, query) {
             (Some(tasks), query) => {
@@ -79,7 +74,7 @@ impl Machine {
             (None, GroupQuery::Named(name)) => {
                 GroupList { groups: vec![GroupInfo { name, ..GroupInfo::default() }], is_complete: true, as_of }
             }
-            (None, GroupQuery::Largest(_) | GroupQuery::Paused(_)) => {
+            (None, GroupQuery::Largest(_) | GroupQuery::Paused(_) | GroupQuery::PausedAfter { .. }) => {
                 GroupList { groups: Vec::new(), is_complete: true, as_of }
             }
         })

@@ -113,7 +113,14 @@ impl Store {
     }
 
     pub(super) fn lease(&mut self, limit: u32) -> Vec<Task> {
-        let command = Command::Lease { id: 1, channel: CHANNEL, limit, lease_ms: None };
+        let command = Command::Lease {
+            id: 1,
+            channel: CHANNEL,
+            limit,
+            lease_ms: None,
+            acks: None,
+            details: TakeDetails::default(),
+        };
         let Some(Effect::Leased { tasks, .. }) = self.apply(Some(command)) else { panic!() };
         tasks
     }
@@ -178,7 +185,7 @@ fn a_batch_of_leases_and_acks_removes_ranges() {
     let mut store = Store::new();
     store.append(messages(QUEUE, 100, 1)).unwrap();
     let acks = (2..).zip(store.lease(100)).map(|(number, task)| {
-        let write = Write { number, confirmed: 0, channel: CHANNEL, operation: Operation::Ack(task.lease) };
+        let write = Write { number, confirmed: 0, channel: CHANNEL, operation: Operation::Ack(task.lease, None) };
         Command::Write { from: SHARD, write }
     });
     let entry = encode(&Entry::Commands { time: 0, bytes_max: 0, commands: Vec::from_iter(acks) });
@@ -216,7 +223,14 @@ fn a_missing_task_is_damage() {
         store.append(messages(QUEUE, 3, 1)).unwrap();
         let body = store.map.rows.keys().filter(|key| key[0] == 5).nth(index).unwrap().clone();
         store.map.rows.remove(&body);
-        let commands = vec![Command::Lease { id: 1, channel: CHANNEL, limit: 3, lease_ms: None }];
+        let commands = vec![Command::Lease {
+            id: 1,
+            channel: CHANNEL,
+            limit: 3,
+            lease_ms: None,
+            acks: None,
+            details: TakeDetails::default(),
+        }];
         let entry = encode(&Entry::Commands { time: 0, bytes_max: 0, commands });
         assert!(is_damaged(store.machine.apply(&mut store.map, &entry)));
     }
@@ -279,7 +293,7 @@ fn lists_of_tasks_end_at_256_kib_but_hold_one() {
         [list(None, 9), list(Some(1), 1), list(Some(2), 2)],
         [(vec![1, 2], true), (vec![3], true), (vec![4, 5], false)]
     );
-    store.write(Operation::Retry(None)).unwrap();
+    store.write(Operation::retry(None)).unwrap();
     store.append(messages(QUEUE, 1, 300 << 10)).unwrap();
     assert_eq!([(); 5].map(|()| store.lease(9).len()), [2, 2, 1, 1, 0]);
 }
@@ -288,11 +302,11 @@ fn lists_of_tasks_end_at_256_kib_but_hold_one() {
 #[ignore = "long: scripts/test-long"]
 fn retrying_and_discarding_all_take_effect_at_once_and_finish_in_steps() {
     let (mut store, tasks) = Store::with_dead_letters(6_000, 1);
-    assert_eq!(store.write(Operation::Retry(None)), Ok(Written::Count(6_000)));
+    assert_eq!(store.write(Operation::retry(None)), Ok(Written::Count(6_000)));
     assert_eq!(store.counts(), [1_024, 4_976, 0, 0]);
     assert_eq!(store.machine.dead_letters(&store.map, CHANNEL, None, 9), Ok((Vec::new(), false)));
     assert_eq!(store.write(Operation::Discard(Some(tasks[5_999].lease.task))), Err(Refusal::NotDead));
-    assert_eq!(store.write(Operation::Ack(tasks[5_999].lease)), Ok(Written::Done));
+    assert_eq!(store.write(Operation::Ack(tasks[5_999].lease, None)), Ok(Written::Done));
     // A task dies again and is discarded while the retry is unfinished.
     let Task { lease, attempt, .. } = store.lease(1).remove(0);
     assert_eq!((lease.task.offset, lease.serial, attempt), (1, 2, 1));
@@ -304,7 +318,7 @@ fn retrying_and_discarding_all_take_effect_at_once_and_finish_in_steps() {
 
     let (mut store, tasks) = Store::with_dead_letters(5_000, 1);
     assert_eq!((store.write(Operation::Discard(None)), store.counts()), (Ok(Written::Count(5_000)), [0; 4]));
-    assert_eq!(store.write(Operation::Ack(tasks[4_999].lease)), Ok(Written::Done));
+    assert_eq!(store.write(Operation::Ack(tasks[4_999].lease, None)), Ok(Written::Done));
     assert_eq!((store.settle(), store.counts(), store.map.rows.len()), (3, [0; 4], 0));
     assert_eq!(store.machine.header(&store.map, CHANNEL).charged, 0);
 }
@@ -315,7 +329,17 @@ fn tasks_go_out_in_order_while_many_delays_end() {
     store.append(Append { delay_ms: 10, ..messages(QUEUE, 5_000, 1) }).unwrap();
     store.time = 20;
     store.append(messages(QUEUE, 1, 1)).unwrap();
-    let commands = vec![Command::Lease { id: 1, channel: CHANNEL, limit: 1_000, lease_ms: None }; 6];
+    let commands = vec![
+        Command::Lease {
+            id: 1,
+            channel: CHANNEL,
+            limit: 1_000,
+            lease_ms: None,
+            acks: None,
+            details: TakeDetails::default()
+        };
+        6
+    ];
     let (entry, mut effects) = (encode(&Entry::Commands { time: 20, bytes_max: 0, commands }), Vec::new());
     store.machine.apply_with_effects(&mut store.map, Entry::decode(&entry).unwrap(), &mut effects).unwrap();
     let tasks = effects
@@ -358,11 +382,11 @@ impl Store {
     fn refuses(&mut self, lease: Lease, refusal: Refusal) {
         let rows = self.map.rows.clone();
         for operation in
-            [Operation::Ack(lease), nack(lease, None, true), Operation::Extend { lease, lease_ms: Some(1_000) }]
+            [Operation::Ack(lease, None), nack(lease, None, true), Operation::Extend { lease, lease_ms: Some(1_000) }]
         {
             assert_eq!(self.write(operation), Err(refusal), "{lease:?}");
         }
-        self.write(Operation::Release(vec![lease])).unwrap();
+        self.write(Operation::Disconnect(vec![lease])).unwrap();
         assert!(self.map.rows == rows, "{lease:?}");
     }
 }
@@ -384,7 +408,7 @@ fn a_guessed_lease_changes_nothing() {
         }
     }
     for lease in leases {
-        assert_eq!(store.write(Operation::Ack(lease)), Ok(Written::Done));
+        assert_eq!(store.write(Operation::Ack(lease, None)), Ok(Written::Done));
     }
     assert_eq!(store.counts(), [1, 0, 0, 0]);
 }
@@ -421,7 +445,7 @@ fn leases_from_before_the_key_stay_valid() {
     store.refuses(Lease { serial: 2, ..second }, Refusal::Foreign);
     let results = [held, ended, second].map(|lease| store.write(Operation::Extend { lease, lease_ms: None }));
     assert_eq!(results, [Ok(Written::Done), Err(Refusal::LeaseLost), Ok(Written::Done)]);
-    assert_eq!([held, ended].map(|lease| store.write(Operation::Ack(lease))), [Ok(Written::Done); 2]);
+    assert_eq!([held, ended].map(|lease| store.write(Operation::Ack(lease, None))), [Ok(Written::Done); 2]);
     assert_eq!(store.counts(), [0, 0, 1, 0]);
 }
 
@@ -439,7 +463,7 @@ fn a_late_ack_works_with_any_recent_lease() {
     let leases: Vec<Lease> = (0..=LEASES_RECOGNIZED).map(attempt).collect();
     store.refuses(leases[0], Refusal::Foreign);
     assert_eq!(store.write(Operation::Extend { lease: leases[1], lease_ms: None }), Err(Refusal::LeaseLost));
-    assert_eq!((store.write(Operation::Ack(leases[1])), store.counts()), (Ok(Written::Done), [0; 4]));
+    assert_eq!((store.write(Operation::Ack(leases[1], None)), store.counts()), (Ok(Written::Done), [0; 4]));
 }
 
 #[test]
@@ -516,7 +540,7 @@ fn the_storage_limit_is_exact_and_acks_free_space() {
     assert_eq!([2, 1].map(|count| store.append(messages(QUEUE, count, 100))), [Ok(2), Err(Refusal::StorageFull)]);
     assert_eq!((store.machine.totals().bytes, store.machine.totals().channels), (store.bytes_max, 1));
     let lease = store.lease(1)[0].lease;
-    store.write(Operation::Ack(lease)).unwrap();
+    store.write(Operation::Ack(lease, None)).unwrap();
     assert_eq!(store.append(messages(QUEUE, 1, 100)), Ok(3));
 }
 

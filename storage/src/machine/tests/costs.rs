@@ -119,7 +119,7 @@ fn check(budget: Budget, operation: impl Fn(u64, Append) -> Operation) {
     let map = Calls::default();
     let machine = Machine::open_with(&map, CacheSizes::FULL).unwrap();
     let mut node = Node { leader: Leader::new(0, &machine, u64::MAX), machine, map, entries: 0 };
-    node.leader.on_request(SHARD, Request::UseFormat3);
+    node.leader.on_request(SHARD, Request::UseFormat(3));
     for _ in 0..WARM_UP_ENTRIES {
         node.commit_entry(&operation);
     }

@@ -34,7 +34,14 @@ impl Store {
     }
 
     fn ack_with_lease(&mut self, lease: Lease) -> std::result::Result<(), Refusal> {
-        let command = Command::AckAndLease { id: 1, channel: CHANNEL, acks: vec![lease], limit: 0, lease_ms: None };
+        let command = Command::Lease {
+            id: 1,
+            channel: CHANNEL,
+            acks: Some(vec![lease]),
+            limit: 0,
+            lease_ms: None,
+            details: TakeDetails::default(),
+        };
         let (commands, mut effects) = (vec![self.renewed(command)], Vec::new());
         let entry = Entry::Commands { time: self.machine.time(), bytes_max: u64::MAX, commands };
         self.machine.apply_with_effects(&mut self.map, entry, &mut effects).unwrap();
@@ -91,7 +98,7 @@ fn a_task_keeps_the_cursors_of_all_earlier_generations() {
     assert_eq!(list(TaskList::Ready, None).0, first);
     assert_eq!(store.machine.dead_letters(&store.map, CHANNEL, Some(retried), 9).unwrap().0[0].cursor, discarded);
     for operation in [
-        Operation::Retry(Some(retried)),
+        Operation::retry(Some(retried)),
         Operation::Discard(Some(discarded)),
         Operation::Cancel(first),
         Operation::Cancel(second),
@@ -122,9 +129,9 @@ fn a_lease_has_its_tasks_old_cursor_and_revives_no_old_lease() {
 
     let new = store.lease(2);
     assert_eq!([new[0].lease.task, new[1].lease.task], tasks);
-    assert_eq!(store.propose(CHANNEL, Operation::Ack(old[0].lease)), Err(Refusal::LeaseLost));
+    assert_eq!(store.propose(CHANNEL, Operation::Ack(old[0].lease, None)), Err(Refusal::LeaseLost));
     assert_eq!(store.ack_with_lease(old[1].lease), Err(Refusal::LeaseLost));
-    assert_eq!(store.propose(CHANNEL, Operation::Ack(new[0].lease)), Ok(Written::Done));
+    assert_eq!(store.propose(CHANNEL, Operation::Ack(new[0].lease, None)), Ok(Written::Done));
     assert_eq!((store.ack_with_lease(new[1].lease), store.counts()), (Ok(()), [0; 4]));
 
     store.restore();

@@ -194,10 +194,10 @@ impl Run {
             (0, _) => (nack(lease, None, self.rng.chance(30)), Wait::NONE),
             (1, _) => (Operation::Extend { lease, lease_ms: None }, Wait::NONE),
             (2 | 3, Wait::Until(_)) => (Operation::Nack(Nack { wait: Some(wait), ..Nack::new(lease) }), wait),
-            (2 | 3, _) => (Operation::Postpone { lease, wait, time: now, pauses: false }, wait),
+            (2 | 3, _) => (Operation::Release { lease, wait, time: now, pauses: Pauses::Nothing }, wait),
             _ => {
                 self.model.tasks.remove(&lease.task.offset);
-                (Operation::Ack(lease), Wait::NONE)
+                (Operation::Ack(lease, None), Wait::NONE)
             }
         };
         match (self.store.write(operation), self.model.tasks.get_mut(&lease.task.offset)) {
@@ -209,10 +209,10 @@ impl Run {
     fn cancel_or_retry(&mut self, list: TaskList, group: Group, retries: bool) {
         let is_selected = |task: &Known| task.list == list && (group.is_none() || task.group == group);
         let operation = match (group.map(str::to_owned), retries) {
-            (None, false) => Operation::CancelAll(list, None),
-            (None, true) => Operation::Retry(None),
-            (Some(group), false) => Operation::CancelGroup(list, group, None),
-            (Some(group), true) => Operation::RetryGroup(group, None),
+            (None, false) => samples::cancel_list(list, None),
+            (None, true) => Operation::retry(None),
+            (Some(group), false) => samples::cancel_list(list, Some(&group)),
+            (Some(group), true) => samples::retry_group(&group),
         };
         assert_eq!(self.store.in_steps(operation), u64::from(self.model.count(is_selected)));
         for task in self.model.tasks.values().filter(|task| retries && !self.is_unordered && is_selected(task)) {
@@ -441,7 +441,7 @@ fn cancelling_a_timer_costs_the_same_among_many() {
             let mut store = with_groups(settings, timers, |name| vec![replacing(name, Wait::Until(EPOCH + HOUR_MS))]);
             let before = store.map.touched();
             let lists = [TaskList::Blocked, TaskList::Ready, TaskList::Delayed, TaskList::Delayed];
-            let counts = lists.map(|list| store.in_steps(Operation::CancelGroup(list, "50".to_owned(), None)));
+            let counts = lists.map(|list| store.in_steps(samples::cancel_list(list, Some("50"))));
             assert_eq!(counts, [0, 0, 1, 0]);
             store.map.touched() - before
         });

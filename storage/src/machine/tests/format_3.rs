@@ -125,7 +125,7 @@ fn the_model_of_keys_catches_mutants() {
 
 fn with_format_3() -> Store {
     let mut store = Store::new();
-    store.apply(Some(Command::UseFormat3));
+    store.apply(Some(Command::UseFormat(3)));
     store
 }
 

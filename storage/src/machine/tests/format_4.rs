@@ -39,7 +39,7 @@ impl Store {
     pub(super) fn work(&mut self, count: usize) -> Vec<u64> {
         let ack_next = || {
             let lease = self.lease(1).pop()?.lease;
-            self.write(Operation::Ack(lease)).unwrap();
+            self.write(Operation::Ack(lease, None)).unwrap();
             Some(lease.task.offset)
         };
         std::iter::from_fn(ack_next).take(count).collect()
@@ -52,7 +52,7 @@ fn a_long_group_keeps_its_order_through_the_upgrade_and_a_restore() {
     let add = |count| in_groups(messages(QUEUE, count, 1), runs(count));
     store.write(add(30)).unwrap();
     let mut done = store.work(2);
-    store.apply(Some(Command::UseFormat4));
+    store.apply(Some(Command::UseFormat(4)));
     done.extend(store.work(27));
     store.write(add(30)).unwrap();
     store.write(replacement(None)).unwrap();
@@ -68,7 +68,7 @@ fn a_long_group_keeps_its_order_through_the_upgrade_and_a_restore() {
 #[test]
 fn a_task_of_a_short_group_costs_three_reads_and_no_scan_of_the_blocked_tasks() {
     let mut store = Store::new();
-    store.apply(Some(Command::UseFormat4));
+    store.apply(Some(Command::UseFormat(4)));
     store.write(in_groups(messages(QUEUE, 4, 1), runs(4))).unwrap();
     store.map.reads.set(0);
     store.map.gets.set(0);
@@ -81,7 +81,7 @@ fn a_task_of_a_short_group_costs_three_reads_and_no_scan_of_the_blocked_tasks() 
 fn a_backup_keeps_the_pause_and_the_limits_of_a_queue() {
     let mut store = Store::new();
     store.apply(Some(Command::SetLeaseKey(LeaseKey([7; 32]))));
-    for operation in [replacement(None), Operation::Pause(QUEUE), Operation::Resume, hourly_limit()] {
+    for operation in [replacement(None), samples::pause(QUEUE), Operation::Resume(None), hourly_limit()] {
         store.write(operation).unwrap();
         let Store { machine, map, .. } = Store::restored(store.backup());
         assert!(machine.format() == 4 && machine.has_lease_key());
@@ -96,7 +96,7 @@ fn no_task_is_replaced_after_an_older_version_has_changed_its_queue() {
     let mut rows = store.backup();
     let (mut header, key_log) = header_row::read(&rows, CHANNEL).unwrap();
     let Content::Queue(queue) = &mut header.content else { panic!() };
-    queue.controls = Default::default();
+    (queue.throttle, queue.totals) = Default::default();
     header_row::write(&mut rows, CHANNEL, &header, &key_log).unwrap();
     let mut store = Store::restored(rows);
     store.write(replacement(None)).unwrap();
@@ -120,7 +120,7 @@ fn log_time_keeps_running_while_a_low_rate_waits() {
 fn the_storage_format_is_stable() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let (mut store, mut text) = (Store::new(), String::new());
-    store.apply(Some(Command::UseFormat4));
+    store.apply(Some(Command::UseFormat(4)));
     text += &format!("entry {}\n", hex(&store.last_entry));
     store.write(replacement(None)).unwrap();
     let lease = store.lease(1)[0].lease;
@@ -130,14 +130,21 @@ fn the_storage_format_is_stable() {
         Operation::Run(lease.task),
         replacement(Some(ScheduledRun::InQueue(Offer { due: 8, definition: 2, since: 7, resets: None }))),
         hourly_limit(),
-        Operation::Resume,
-        Operation::Pause(QUEUE),
+        Operation::Resume(None),
+        samples::pause(QUEUE),
     ] {
         store.write(operation).unwrap();
         text += &format!("entry {}\n", hex(&store.last_entry));
     }
     let acks = vec![Lease { serial: 0, ..lease }];
-    store.apply(Some(Command::AckAndLease { id: 1, channel: CHANNEL, acks, limit: 2, lease_ms: None }));
+    store.apply(Some(Command::Lease {
+        id: 1,
+        channel: CHANNEL,
+        acks: Some(acks),
+        limit: 2,
+        lease_ms: None,
+        details: TakeDetails::default(),
+    }));
     text += &format!("entry {}\n", hex(&store.last_entry));
     store.reopen();
     for (key, value) in &store.map.rows {

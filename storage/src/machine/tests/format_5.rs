@@ -5,7 +5,7 @@ use super::format_4::replacement;
 use super::{QUEUE, keeping, messages};
 use crate::machine::Command;
 use crate::machine::keys::Space;
-use crate::machine::summary::{FORMAT_4, Summary};
+use crate::machine::summary::Summary;
 use crate::machine::update::STEP_ROWS;
 use crate::protocol::*;
 
@@ -47,7 +47,7 @@ fn a_lease_says_whether_the_last_attempt_ended_without_a_nack() {
     store.append(messages(settings, 1, 1)).unwrap();
     store.lease_again();
     assert!(!store.lease_again().was_lease_lost, "an older node could not decode the field");
-    store.apply(Some(Command::UseFormat5));
+    store.apply(Some(Command::UseFormat(5)));
     let mut task = store.lease_again();
     assert!(task.was_lease_lost, "the lease is from before the upgrade");
 
@@ -56,8 +56,8 @@ fn a_lease_says_whether_the_last_attempt_ended_without_a_nack() {
         Some(Operation::Nack(Nack { failure: Some(failure), ..Nack::new(lease) }))
     };
     let expire = |_| None;
-    let give_back = |lease| Some(Operation::GiveBack { lease, delay_ms: 5 });
-    let disconnect = |lease| Some(Operation::Release(vec![lease]));
+    let give_back = |lease| Some(Operation::release(lease, 5));
+    let disconnect = |lease| Some(Operation::Disconnect(vec![lease]));
     let endings: [(&dyn Fn(Lease) -> Option<Operation>, _); 7] = [
         (&give_back, (3, true)),
         (&nack, (4, false)),
@@ -76,8 +76,8 @@ fn a_lease_says_whether_the_last_attempt_ended_without_a_nack() {
         assert_eq!((task.attempt, task.was_lease_lost), expected);
     }
 
-    store.write(Operation::Release(vec![task.lease])).unwrap();
-    assert_eq!(store.write(Operation::Retry(None)), Ok(Written::Count(1)));
+    store.write(Operation::Disconnect(vec![task.lease])).unwrap();
+    assert_eq!(store.write(Operation::retry(None)), Ok(Written::Count(1)));
     assert!(!store.lease_again().was_lease_lost, "a retried dead letter starts again");
     assert!(store.lease_again().was_lease_lost);
 }
@@ -154,7 +154,7 @@ fn the_runs_that_were_added_to_a_backup_in_format_4_are_imported() {
     // A backup of 0.7 to 0.10 claims format 4, and lacks the progress of the import.
     let mut rows = store.backup();
     rows.remove(&vec![Space::ScheduleImport as u8]).unwrap();
-    Summary { format: FORMAT_4, ..Summary::read(&rows).unwrap() }.write(&mut rows).unwrap();
+    Summary { format: 4, ..Summary::read(&rows).unwrap() }.write(&mut rows).unwrap();
     let mut store = Store::restored(rows);
     assert_eq!(store.last_run(), LastRun { due: Some(20), state: RunState::Stored(TaskStatus::Ready) });
     // Version 0.6 continues from the queue's row, and moves the schedule before the next upgrade.
@@ -172,7 +172,7 @@ fn only_a_new_revision_turns_keep_off_and_the_records_then_go_in_steps() {
         store.write(Operation::Configure { revision: 1, settings }).unwrap();
     }
     for _ in 0..2 {
-        store.write(Operation::CancelAll(TaskList::Ready, None)).unwrap();
+        store.write(samples::cancel_list(TaskList::Ready, None)).unwrap();
     }
     assert_eq!(store.machine.task_record_totals().count, STEP_ROWS as u64 + 1);
     store.write(Operation::Configure { revision: 2, settings: QUEUE }).unwrap();
@@ -184,7 +184,7 @@ fn a_record_keeps_its_cursor_through_a_recovery() {
     let mut store = Store::new();
     store.append(messages(keeping(1_000), 1, 1)).unwrap();
     let lease = store.lease(1)[0].lease;
-    store.write(Operation::Ack(lease)).unwrap();
+    store.write(Operation::Ack(lease, None)).unwrap();
     store.machine.preserve_cursors(&mut store.map).unwrap();
     store.machine.apply(&mut store.map, &crate::machine::generation_entry(2)).unwrap();
     let find = |task| store.machine.task_or_record(&store.map, CHANNEL, task, 0).unwrap().map(|record| record.status);
@@ -199,7 +199,7 @@ fn a_record_keeps_its_cursor_through_a_recovery() {
 fn the_storage_format_is_stable() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let (mut store, mut text) = (Store::new(), String::new());
-    store.apply(Some(Command::UseFormat5));
+    store.apply(Some(Command::UseFormat(5)));
     text += &format!("entry {}\n", hex(&store.last_entry));
     for operation in [offer(10, 1, None), offer(20, 2, Some(Settlement { due: 20, is_kept: true })), offer(30, 3, None)]
     {
@@ -214,11 +214,9 @@ fn the_storage_format_is_stable() {
     };
     text += &format!("entry {}\n", hex(&store.last_entry));
     let details = TakeDetails { worker: Some("w".to_owned()), results: Vec::new() };
-    store.apply(Some(Command::LeaseWith { id: 1, channel, acks: None, limit: 2, lease_ms: None, details }));
+    store.apply(Some(Command::Lease { id: 1, channel, acks: None, limit: 2, lease_ms: None, details }));
     text += &format!("entry {}\n", hex(&store.last_entry));
-    store
-        .write_to(channel, Operation::AckWithResult(Lease { task, serial: 1 }, TaskResult::Json("7".to_owned())))
-        .unwrap();
+    store.write_to(channel, Operation::Ack(Lease { task, serial: 1 }, Some(TaskResult::Json("7".to_owned())))).unwrap();
     text += &format!("entry {}\n", hex(&store.last_entry));
     store.reopen();
     for (key, value) in &store.map.rows {

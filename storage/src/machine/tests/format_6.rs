@@ -74,12 +74,12 @@ impl Store {
 
 #[test]
 fn after_the_room_has_shrunk_a_new_record_replaces_old_ones_only_in_format_6() {
-    let mut store = Store::in_format(Command::UseFormat5);
+    let mut store = Store::in_format(Command::UseFormat(5));
     store.fill_with_records(100, None);
     let [first, second, third] = [(); 3].map(|()| store.add_kept(1, 1, None));
     store.bytes_max = 4_000;
     assert_eq!(store.finish(first), (false, 2));
-    store.apply(Some(Command::UseFormat6));
+    store.apply(Some(Command::UseFormat(6)));
     assert_eq!(store.finish(second), (true, 2));
     // The tasks alone now exceed the limit.
     store.add_kept(20, 1, None);
@@ -90,7 +90,7 @@ fn after_the_room_has_shrunk_a_new_record_replaces_old_ones_only_in_format_6() {
 #[test]
 #[ignore = "long: scripts/test-long"]
 fn one_write_evicts_a_limited_number_of_records() {
-    let mut store = Store::in_format(Command::UseFormat6);
+    let mut store = Store::in_format(Command::UseFormat(6));
     store.fill_with_records(50_000, None);
     let [large, huge] = [1 << 20, 2 << 20].map(|size| store.add_kept(1, size, None));
     store.add_kept(3, 1 << 20, None);
@@ -111,10 +111,10 @@ fn one_write_evicts_a_limited_number_of_records() {
 
 #[test]
 fn a_search_for_a_group_reads_only_its_records_and_those_of_format_5() {
-    let mut store = Store::in_format(Command::UseFormat5);
+    let mut store = Store::in_format(Command::UseFormat(5));
     store.fill_with_records(1, Some("ada"));
     store.fill_with_records(10, Some("bob"));
-    store.apply(Some(Command::UseFormat6));
+    store.apply(Some(Command::UseFormat(6)));
     store.fill_with_records(1, Some("ada"));
     store.fill_with_records(STEP_ROWS as u64, None);
     store.fill_with_records(STEP_ROWS as u64, Some("bob"));
@@ -126,9 +126,9 @@ fn a_search_for_a_group_reads_only_its_records_and_those_of_format_5() {
 
 #[test]
 fn a_queue_is_failing_until_a_task_succeeds_or_no_attempt_fails_for_an_hour() {
-    let mut store = Store::in_format(Command::UseFormat5);
+    let mut store = Store::in_format(Command::UseFormat(5));
     assert_eq!([1, 5].map(|minutes| store.fail_after(minutes)), [0, 0]);
-    store.apply(Some(Command::UseFormat6));
+    store.apply(Some(Command::UseFormat(6)));
     assert_eq!([1, 5, 60].map(|minutes| store.fail_after(minutes)), [0, 5, 65]);
     store.reopen();
     store.time += 60 * MINUTE_MS;
@@ -138,13 +138,13 @@ fn a_queue_is_failing_until_a_task_succeeds_or_no_attempt_fails_for_an_hour() {
     assert_eq!([0, 5].map(|minutes| store.fail_after(minutes)), [0, 5]);
     store.add_kept(1, 1, None);
     let lease = store.lease(1)[0].lease;
-    store.write(Operation::Ack(lease)).unwrap();
+    store.write(Operation::Ack(lease, None)).unwrap();
     assert_eq!([1, 5].map(|minutes| store.fail_after(minutes)), [0, 5]);
 }
 
 #[test]
 fn mixed_tasks_leave_the_same_rows_as_single_appends() {
-    let [mut joined, mut single] = [Command::UseFormat5, Command::UseFormat6].map(Store::in_format);
+    let [mut joined, mut single] = [Command::UseFormat(5), Command::UseFormat(6)].map(Store::in_format);
     let (mut groups, mut terms) = (Vec::new(), Vec::new());
     for number in 0..105 {
         let group = [Some("a"), Some("a"), Some("b"), None, Some("a")][number % 5];

@@ -87,7 +87,13 @@ impl Store {
     }
 
     fn pause_for(&mut self, duration_ms: u64) {
-        self.write(Operation::PauseFor { settings: QUEUE, duration_ms, time: self.wall_time() }).unwrap();
+        self.write(Operation::Pause {
+            settings: QUEUE,
+            group: None,
+            duration_ms: Some(duration_ms),
+            time: self.wall_time(),
+        })
+        .unwrap();
     }
 }
 
@@ -142,7 +148,7 @@ fn more_timers_than_a_step_become_ready_in_the_order_of_both_clocks() {
     let mut store = Store::in_format_7();
     store.add_tasks(QUEUE, &[plain(None, Wait::NONE)]).unwrap();
     let lease = store.lease(1)[0].lease;
-    store.write(Operation::GiveBack { lease, delay_ms: 150 }).unwrap();
+    store.write(Operation::release(lease, 150)).unwrap();
     store.add_tasks(QUEUE, &[plain(None, Wait::Until(EPOCH + 200))]).unwrap();
     store.add_tasks(QUEUE, &[plain(None, Wait::Until(EPOCH + 100)); 2 * STEP_ROWS]).unwrap();
     store.time += 300;
@@ -161,7 +167,7 @@ fn a_timer_replaces_any_task_that_waits() {
         }
         assert_eq!(set(&mut store, Wait::For(5_000)), only_timer(EPOCH + 200), "a delay postpones nothing");
 
-        let release = |lease| Operation::Postpone { lease, wait: Wait::For(50), time: 0, pauses: false };
+        let release = |lease| Operation::Release { lease, wait: Wait::For(50), time: 0, pauses: Pauses::Nothing };
         let fail = |lease| nack(lease, None, false);
         for ending in [release, fail] {
             assert_eq!(set(&mut store, Wait::Until(0)), (TaskStatus::Ready, [1, 0, 0, 0]));
@@ -188,14 +194,17 @@ fn a_pause_ends_by_itself_and_shortens_no_other() {
     assert_eq!((store.apply(None), store.pause()), (Some(Effect::Ready(CHANNEL)), (false, None)));
 
     let (lease, wait) = (store.lease(1)[0].lease, Wait::Until(EPOCH + HOUR_MS));
-    store.write(Operation::Postpone { lease, wait, time: 0, pauses: true }).unwrap();
+    store.write(Operation::Release { lease, wait, time: 0, pauses: Pauses::Queue }).unwrap();
     assert_eq!(store.pause(), (true, Some(EPOCH + HOUR_MS)));
-    store.write(Operation::Resume).unwrap();
-    assert_eq!(store.write(Operation::Postpone { lease, wait, time: 0, pauses: true }), Err(Refusal::LeaseLost));
+    store.write(Operation::Resume(None)).unwrap();
+    assert_eq!(
+        store.write(Operation::Release { lease, wait, time: 0, pauses: Pauses::Queue }),
+        Err(Refusal::LeaseLost)
+    );
     assert_eq!(store.pause(), (false, None));
 
     store.pause_for(10);
-    store.write(Operation::Pause(QUEUE)).unwrap();
+    store.write(samples::pause(QUEUE)).unwrap();
     store.pause_for(10);
     store.set_clock(EPOCH + 2 * HOUR_MS);
     assert_eq!(store.pause(), (true, None));
@@ -277,9 +286,9 @@ fn the_storage_format_is_stable() {
     let deferral = Deferral { until: 9, refused: Offer { due: 1, definition: 2, since: 3, resets: None }, reported: 4 };
     for operation in [
         new_tasks(messages(settings, 1, 1), &[plain(None, Wait::Until(EPOCH + 5))], Some("user")),
-        Operation::Postpone { lease: first.lease, wait: Wait::For(7), time: EPOCH, pauses: true },
+        Operation::Release { lease: first.lease, wait: Wait::For(7), time: EPOCH, pauses: Pauses::Queue },
         Operation::Nack(Nack { wait: Some(Wait::Until(EPOCH + 9)), ..Nack::new(second.lease) }),
-        Operation::PauseFor { settings, duration_ms: 30, time: EPOCH },
+        Operation::Pause { settings, group: None, duration_ms: Some(30), time: EPOCH },
         put("s", 10, 5),
         stored_offer("s", 1, 10, 5, 12),
         Operation::Schedule(Box::new(ScheduleChange::Defer("s".to_owned(), 1, deferral))),

@@ -27,29 +27,29 @@ pub(crate) fn with_priorities(mut operation: Operation, priorities: &[i8]) -> Op
 }
 
 pub(super) fn pause(group: &str, duration_ms: Option<u64>) -> Operation {
-    Operation::PauseGroup { settings: QUEUE, group: group.to_owned(), duration_ms, time: EPOCH }
+    Operation::Pause { settings: QUEUE, group: Some(group.to_owned()), duration_ms, time: EPOCH }
 }
 
 pub(super) fn cancel(group: &str) -> Operation {
-    Operation::CancelWholeGroup { group: group.to_owned(), as_of: None, progress: None, key: None }
+    samples::cancel_group(group)
 }
 
 impl Store {
     pub(super) fn in_format_8() -> Store {
         let mut store = Store::in_format_7();
-        store.apply(Some(Command::UseFormat8));
+        store.apply(Some(Command::UseFormat(8)));
         store
     }
 
-    fn group_list(&self, query: GroupQuery) -> GroupList {
-        self.machine.task_groups(&self.map, CHANNEL, query, self.time).unwrap()
+    fn group_list(&mut self, query: GroupQuery) -> GroupList {
+        self.machine.task_groups(&mut self.map, CHANNEL, query, self.time).unwrap()
     }
 
-    pub(super) fn groups(&self, query: GroupQuery) -> Vec<GroupInfo> {
+    pub(super) fn groups(&mut self, query: GroupQuery) -> Vec<GroupInfo> {
         self.group_list(query).groups
     }
 
-    pub(super) fn group(&self, name: &str) -> GroupInfo {
+    pub(super) fn group(&mut self, name: &str) -> GroupInfo {
         self.groups(GroupQuery::Named(name.to_owned())).remove(0)
     }
 
@@ -87,6 +87,7 @@ fn the_new_rules_wait_for_the_switch() {
         store.write(of_user.clone()).unwrap();
         assert_eq!(store.counts()[0], if is_switched { 1 } else { 2 });
         assert_eq!(matches!(store.write(of_user), Ok(Written::Repeated(..))), is_switched);
+        store.reopen();
         assert_eq!(store.has_rows(Table::GroupTotals), is_switched);
     }
 }
@@ -97,7 +98,7 @@ fn the_tasks_of_an_idle_queue_are_counted_in_steps() {
     let (mut store, settings) = (Store::in_format_7(), grouped(true, 4, count as u32));
     store.add_many(settings, Some("a"), count);
     store.add_many(settings, Some("b"), 2);
-    store.apply(Some(Command::UseFormat8));
+    store.apply(Some(Command::UseFormat(8)));
     store.reopen();
     store.apply(None);
     assert!(!store.group_list(GroupQuery::Largest(9)).is_complete);
@@ -167,14 +168,12 @@ fn cancelling_pausing_and_listing_cost_the_same_among_many_groups() {
                 (Store::in_format_8(), Vec::from_iter((0..groups).map(|number| number.to_string())));
             let tasks = Vec::from_iter(names.iter().flat_map(|name| [plain(Some(name), Wait::NONE); 3]));
             store.add_tasks(grouped(is_unordered, 2, 0), &tasks).unwrap();
+            store.reopen();
             let before = store.map.touched();
             assert_eq!(store.groups(GroupQuery::Largest(LISTED_GROUPS_MAX)).len(), 100);
             assert_eq!(store.in_steps(cancel("50")), 3);
             let lists = [TaskList::Blocked, TaskList::Delayed, TaskList::Ready];
-            assert_eq!(
-                lists.map(|list| store.in_steps(Operation::CancelGroup(list, "60".to_owned(), None))),
-                [1, 0, 2]
-            );
+            assert_eq!(lists.map(|list| store.in_steps(samples::cancel_list(list, Some("60")))), [1, 0, 2]);
             store.write(pause("70", None)).unwrap();
             store.map.touched() - before
         });
@@ -226,7 +225,7 @@ fn groups_take_turns_despite_priorities_and_after_a_pause() {
     assert_eq!(turns(&mut store), [10, 10]);
     store.write(pause("a", None)).unwrap();
     assert_eq!(turns(&mut store), [0, 20]);
-    store.write(Operation::ResumeGroup("a".to_owned())).unwrap();
+    store.write(Operation::Resume(Some("a".to_owned()))).unwrap();
     assert_eq!(turns(&mut store), [10, 10]);
 }
 
@@ -341,10 +340,14 @@ fn a_counted_cancellation_of_a_group_spares_dead_letters_that_were_retried_since
         store.add_many(settings, Some("a"), 1);
         let as_of = Some(store.as_of());
         // The retry has reached only some of them, and two of those are leased.
-        store.write(Operation::Retry(None)).unwrap();
+        store.write(Operation::retry(None)).unwrap();
         let leased = store.lease(3);
         assert_eq!(
-            store.in_steps(Operation::CancelWholeGroup { group: "a".to_owned(), as_of, progress: None, key: None }),
+            store.in_steps(Operation::CancelAll {
+                tasks: Cancelled::Waiting("a".to_owned(), None),
+                as_of,
+                progress: None
+            }),
             0
         );
         for task in leased {
@@ -361,8 +364,8 @@ fn a_moment_of_another_log_is_refused() {
     let AsOf { end, sequence } = store.as_of();
     let as_of = AsOf { end: Cursor { log: end.log + 1, ..end }, sequence };
     for operation in [
-        Operation::CancelAsOf { list: TaskList::Ready, group: None, as_of, progress: None },
-        Operation::CancelWholeGroup { group: "a".to_owned(), as_of: Some(as_of), progress: None, key: None },
+        Operation::CancelAll { tasks: Cancelled::Listed(TaskList::Ready, None), as_of: Some(as_of), progress: None },
+        Operation::CancelAll { tasks: Cancelled::Waiting("a".to_owned(), None), as_of: Some(as_of), progress: None },
     ] {
         assert_eq!(store.write(operation), Err(Refusal::Foreign));
     }
@@ -406,13 +409,17 @@ fn the_storage_format_is_stable() {
     for operation in [
         with_priorities(timer.clone(), &[7]),
         new_tasks(messages(settings, 1, 1), &[plain(None, Wait::NONE)], Some("user")),
-        Operation::Ack(first.lease),
-        Operation::PostponeGroup { lease: second.lease, wait: Wait::For(7), time: EPOCH },
+        Operation::Ack(first.lease, None),
+        Operation::Release { lease: second.lease, wait: Wait::For(7), time: EPOCH, pauses: Pauses::Group },
         pause("b", None),
-        Operation::ResumeGroup("c".to_owned()),
-        Operation::CancelWholeGroup { group: "c".to_owned(), as_of: Some(as_of), progress, key: None },
-        Operation::CancelAsOf { list: TaskList::Dead, group: Some("a".to_owned()), as_of, progress: None },
-        Operation::RetryAsOf { group: None, as_of, progress: None },
+        Operation::Resume(Some("c".to_owned())),
+        Operation::CancelAll { tasks: Cancelled::Waiting("c".to_owned(), None), as_of: Some(as_of), progress },
+        Operation::CancelAll {
+            tasks: Cancelled::Listed(TaskList::Dead, Some("a".to_owned())),
+            as_of: Some(as_of),
+            progress: None,
+        },
+        Operation::Retry { task: None, group: None, as_of: Some(as_of), progress: None },
         timer,
         define("s", 2, 1, 9_000),
     ] {
@@ -422,7 +429,7 @@ fn the_storage_format_is_stable() {
     store.add_with_priority(settings, Some("d"), 0).unwrap();
     let task = store.lease(9).into_iter().find(|task| task.group.as_deref() == Some("d")).unwrap();
     store.write(nack(task.lease, None, true)).unwrap();
-    store.write(Operation::Retry(None)).unwrap();
+    store.write(Operation::retry(None)).unwrap();
     store.reopen();
     for (key, value) in &store.map.rows {
         text += &format!("{} {}\n", hex(key), hex(value));

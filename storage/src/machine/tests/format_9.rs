@@ -12,7 +12,7 @@ use crate::protocol::*;
 impl Store {
     pub(super) fn in_format_9() -> Store {
         let mut store = Store::in_format_7();
-        store.apply(Some(Command::UseFormat9));
+        store.apply(Some(Command::UseFormat(9)));
         store
     }
 }
@@ -39,11 +39,11 @@ fn tasks_that_an_earlier_format_has_ended_get_their_retries_back() {
         store.add_tasks(settings, &[replacing("edited", Wait::NONE), replacing("cancelled", Wait::NONE)]).unwrap();
         let tasks = store.lease(2);
         if store.machine.format() < 8 {
-            store.apply(Some(Command::UseFormat9));
+            store.apply(Some(Command::UseFormat(9)));
         }
         store.add_tasks(settings, &[replacing("edited", Wait::NONE)]).unwrap();
         assert_eq!(store.in_steps(cancel("cancelled")), 0);
-        store.apply(Some(Command::UseFormat9));
+        store.apply(Some(Command::UseFormat(9)));
         store.reopen();
         for task in tasks {
             store.write(nack(task.lease, None, false)).unwrap();
@@ -70,7 +70,7 @@ fn a_pause_that_ends_while_its_tasks_are_parked_costs_no_later_turn() {
             store.write(pause("a", None)).unwrap();
             assert_eq!(store.lease(1)[0].group.as_deref(), Some("b"));
             assert!(store.group("a").counts.ready > 0);
-            store.write(Operation::ResumeGroup("a".to_owned())).unwrap();
+            store.write(Operation::Resume(Some("a".to_owned()))).unwrap();
             assert!(turns(&mut store, 4) >= 1);
         }
         store.settle();
@@ -119,7 +119,7 @@ fn a_cancel_with_a_key_applies_once_and_only_its_last_step_stores_the_key() {
     let (mut store, settings) = (Store::in_format_9(), grouped(false, 1, 0));
     let cancel = |digest| {
         let key = Some(Box::new(CancelKey { digest, settings }));
-        Operation::CancelWholeGroup { group: "a".to_owned(), as_of: None, progress: None, key }
+        Operation::CancelAll { tasks: Cancelled::Waiting("a".to_owned(), key), as_of: None, progress: None }
     };
     assert_eq!(store.write(cancel(1)), Ok(Written::Count(0)));
     store.add_many(settings, Some("a"), MANY);

@@ -20,22 +20,25 @@ fn random_operation(store: &Store, rng: &mut Rng, settings: Settings, leases: &m
     let lease = (!leases.is_empty() && rng.chance(45)).then(|| leases.remove(rng.below(leases.len() as u64) as usize));
     match (lease, rng.below(100)) {
         (Some(lease), ..40) => nack(lease, None, rng.chance(20)),
-        (Some(lease), 40..50) => Operation::Postpone { lease, wait, time, pauses: rng.chance(20) },
-        (Some(lease), 50..55) => Operation::GiveBack { lease, delay_ms: rng.below(99) },
-        (Some(lease), 55..60) if has_format_8 => Operation::PostponeGroup { lease, wait, time },
-        (Some(lease), _) => Operation::Ack(lease),
-        (None, ..2) => Operation::CancelAll(list, None),
-        (None, 2..5) => Operation::CancelGroup(list, group.to_owned(), None),
-        (None, 5) => Operation::Retry(None),
-        (None, 6..8) => Operation::RetryGroup(group.to_owned(), None),
-        (None, 8) => Operation::PauseFor { settings, duration_ms: rng.below(99), time },
-        (None, 9..13) if has_format_8 => {
-            Operation::CancelWholeGroup { group: group.to_owned(), as_of: None, progress: None, key: None }
-        }
+        (Some(lease), 40..50) => Operation::Release {
+            lease,
+            wait,
+            time,
+            pauses: if rng.chance(20) { Pauses::Queue } else { Pauses::Nothing },
+        },
+        (Some(lease), 50..55) => Operation::release(lease, rng.below(99)),
+        (Some(lease), 55..60) if has_format_8 => Operation::Release { lease, wait, time, pauses: Pauses::Group },
+        (Some(lease), _) => Operation::Ack(lease, None),
+        (None, ..2) => samples::cancel_list(list, None),
+        (None, 2..5) => samples::cancel_list(list, Some(group)),
+        (None, 5) => Operation::retry(None),
+        (None, 6..8) => samples::retry_group(group),
+        (None, 8) => Operation::Pause { settings, group: None, duration_ms: Some(rng.below(99)), time },
+        (None, 9..13) if has_format_8 => samples::cancel_group(group),
         (None, 13..17) if has_format_8 => {
-            Operation::PauseGroup { settings, group: group.to_owned(), duration_ms: Some(rng.below(300)), time }
+            Operation::Pause { settings, group: Some(group.to_owned()), duration_ms: Some(rng.below(300)), time }
         }
-        (None, 17) if has_format_8 => Operation::ResumeGroup(group.to_owned()),
+        (None, 17) if has_format_8 => Operation::Resume(Some(group.to_owned())),
         _ => {
             let group = rng.chance(80).then_some(group);
             let terms = Terms { wait, identity: group.and(*rng.pick(&[None, Some(1), Some(1), Some(2)])) };

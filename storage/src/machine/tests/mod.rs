@@ -1,6 +1,7 @@
 //! Tests of the state machine, and what they share with those of the leader's service.
 
 mod cases;
+mod census;
 mod costs;
 mod earlier_logs;
 mod fair_groups;

@@ -249,7 +249,7 @@ impl Channel {
                 self.item(offset).error = fits.then(|| error.clone());
                 return self.write(shard, &Operation::Nack(Nack { error: None, ..nack.clone() }), is_full);
             }
-            Operation::GiveBack { lease, delay_ms } => {
+            Operation::Release { lease, wait: Wait::For(delay_ms), time: 0, pauses: Pauses::Nothing } => {
                 let offset = self.valid(lease)?;
                 self.item(offset).attempts -= 1;
                 self.item(offset).state = self.waiting(end_of(now, delay_ms));
@@ -259,21 +259,14 @@ impl Channel {
                 self.remove(task.offset);
                 return Ok(Written::Count(1));
             }
-            Operation::CancelAll(list, _) => {
-                let tasks = self.list(list);
+            Operation::CancelAll { tasks: Cancelled::Listed(list, ref group), as_of: None, .. } => {
+                let tasks = group.as_ref().map_or_else(|| self.list(list), |group| self.list_group(list, group));
                 for task in &tasks {
                     self.remove(task.cursor.offset);
                 }
                 return Ok(Written::Count(tasks.len() as u64));
             }
-            Operation::CancelGroup(list, ref group, _) => {
-                let tasks = self.list_group(list, group);
-                for task in &tasks {
-                    self.remove(task.cursor.offset);
-                }
-                return Ok(Written::Count(tasks.len() as u64));
-            }
-            Operation::RetryGroup(ref group, _) => {
+            Operation::Retry { group: Some(ref group), as_of: None, .. } => {
                 let tasks = self.list_group(TaskList::Dead, group);
                 for task in &tasks {
                     self.sweep(Some(task.cursor), true).unwrap();
@@ -286,7 +279,7 @@ impl Channel {
                     self.item(task.cursor.offset).is_reported = true;
                 }
             }
-            Operation::Ack(lease) => {
+            Operation::Ack(lease, None) => {
                 self.check(lease)?;
                 self.remove(lease.task.offset);
             }
@@ -301,30 +294,25 @@ impl Channel {
                 let offset = self.valid(lease)?;
                 self.item(offset).state = State::Leased(end_of(now, lease_ms.unwrap_or(self.queue().unwrap().0)));
             }
-            Operation::Release(ref leases) => {
+            Operation::Disconnect(ref leases) => {
                 for lease in leases {
                     if let Ok(offset) = self.valid(*lease) {
                         self.fail(offset, DeadReason::Disconnected, now, None);
                     }
                 }
             }
-            Operation::Retry(task) | Operation::Discard(task) => {
-                return self.sweep(task, matches!(operation, Operation::Retry(_)));
+            Operation::Retry { task, as_of: None, .. } | Operation::Discard(task) => {
+                return self.sweep(task, matches!(operation, Operation::Retry { .. }));
             }
             Operation::Configure { .. }
             | Operation::JoinGroup(_)
-            | Operation::AckWithResult(..)
-            | Operation::Pause(_)
-            | Operation::Resume
+            | Operation::Ack(..)
+            | Operation::Pause { .. }
+            | Operation::Resume(_)
             | Operation::Run(_)
-            | Operation::Postpone { .. }
-            | Operation::PostponeGroup { .. }
-            | Operation::PauseGroup { .. }
-            | Operation::ResumeGroup(_)
-            | Operation::CancelWholeGroup { .. }
-            | Operation::CancelAsOf { .. }
-            | Operation::RetryAsOf { .. }
-            | Operation::PauseFor { .. }
+            | Operation::Release { .. }
+            | Operation::CancelAll { .. }
+            | Operation::Retry { .. }
             | Operation::Schedule(_)
             | Operation::Import(_)
             | Operation::Copied(_) => {

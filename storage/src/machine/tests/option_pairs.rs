@@ -286,7 +286,7 @@ impl Run {
         let (offset, time) = (lease.task.offset, self.model.now);
         let operation = if self.uses(Failure, 45) {
             self.model.fail(offset, time);
-            self.rng.pick(&[nack(lease, None, false), Operation::Release(vec![lease])]).clone()
+            self.rng.pick(&[nack(lease, None, false), Operation::Disconnect(vec![lease])]).clone()
         } else if self.uses(Failure, 15) {
             self.model.end_lease(offset, None);
             nack(lease, None, true)
@@ -294,9 +294,9 @@ impl Run {
             let (wait, pauses) = (self.wait(), self.uses(Pause, 40));
             let (due, turn) = (self.model.due(wait), self.model.turn(&self.model.tasks[&offset]));
             let operation = if pauses {
-                Operation::PostponeGroup { lease, wait, time }
+                Operation::Release { lease, wait, time, pauses: Pauses::Group }
             } else {
-                Operation::Postpone { lease, wait, time, pauses }
+                Operation::Release { lease, wait, time, pauses: if pauses { Pauses::Queue } else { Pauses::Nothing } }
             };
             match turn {
                 Some(group) if pauses => self.model.pause(group, due),
@@ -308,7 +308,7 @@ impl Run {
             operation
         } else {
             self.model.tasks.remove(&offset);
-            Operation::Ack(lease)
+            Operation::Ack(lease, None)
         };
         self.store.write(operation).unwrap();
     }
@@ -326,13 +326,13 @@ impl Run {
     fn pause_or_resume(&mut self, group: &'static str) {
         let operation = if self.rng.chance(50) {
             self.model.pauses.remove(group);
-            Operation::ResumeGroup(group.to_owned())
+            Operation::Resume(Some(group.to_owned()))
         } else {
             let duration_ms = self.rng.chance(70).then(|| self.rng.below(800));
             self.model.pause(group, duration_ms.map_or(u64::MAX, |millis| self.model.due(Wait::For(millis))));
-            Operation::PauseGroup {
+            Operation::Pause {
                 settings: self.settings(),
-                group: group.to_owned(),
+                group: Some(group.to_owned()),
                 duration_ms,
                 time: self.model.now,
             }
@@ -341,7 +341,8 @@ impl Run {
     }
 
     fn cancel_group(&mut self, group: &'static str, as_of: Option<AsOf>) {
-        let operation = Operation::CancelWholeGroup { group: group.to_owned(), as_of, progress: None, key: None };
+        let operation =
+            Operation::CancelAll { tasks: Cancelled::Waiting(group.to_owned(), None), as_of, progress: None };
         let before = self.model.tasks.len();
         self.model.tasks.retain(|offset, task| {
             if as_of.is_some_and(|as_of| *offset > as_of.end.offset || self.model.retried.contains(offset)) {
@@ -362,12 +363,16 @@ impl Run {
         let group = group.map(str::to_owned);
         if list == TaskList::Dead && self.rng.chance(70) {
             assert_eq!(
-                self.store.in_steps(Operation::RetryAsOf { group, as_of, progress: None }),
+                self.store.in_steps(Operation::Retry { task: None, group, as_of: Some(as_of), progress: None }),
                 counted.len() as u64
             );
             return counted.into_iter().for_each(|offset| self.model.retry(offset));
         }
-        let count = self.store.in_steps(Operation::CancelAsOf { list, group, as_of, progress: None });
+        let count = self.store.in_steps(Operation::CancelAll {
+            tasks: Cancelled::Listed(list, group),
+            as_of: Some(as_of),
+            progress: None,
+        });
         let is_gone = |offset: &u64| {
             let task = Cursor { offset: *offset, ..as_of.end };
             self.store.machine.task(&self.store.map, CHANNEL, task, self.store.time).unwrap().is_none()
@@ -453,11 +458,11 @@ impl Run {
     /// Empties the queue, and checks that no row is left.
     fn finish(&mut self) {
         for group in GROUPS {
-            self.store.write(Operation::ResumeGroup(group.to_owned())).unwrap();
+            self.store.write(Operation::Resume(Some(group.to_owned()))).unwrap();
         }
         self.store.settle();
         // Each cancellation can unblock a task, and spares that.
-        while LISTS.map(|list| self.store.in_steps(Operation::CancelAll(list, None))) != [0; 5] {}
+        while LISTS.map(|list| self.store.in_steps(samples::cancel_list(list, None))) != [0; 5] {}
         self.store.pass(2 * KEY_AGE_MS);
         assert!(!self.store.map.rows.keys().any(|key| Space::Data.contains(key)));
         assert_eq!(self.store.machine.header(&self.store.map, CHANNEL).charged, 0);
@@ -540,7 +545,6 @@ fn each_mutant_fails_a_pair() {
         PrioritiesWaitForExclusivePlace,
         LeasesPausedGroups,
         GroupPausesNeverEnd,
-        ListsSmallestGroups,
     ];
     assert_eq!(Vec::from_iter(mutants.into_iter().filter(survives)), [], "survivors");
 }

@@ -113,7 +113,7 @@ fn steps() -> impl Strategy<Value = Vec<(usize, Step)>> {
         3 => Just(Step::Confirm),
         6 => Just(Step::Restart),
         1 => Just(Step::Recover),
-        4 => select(vec![Command::UseFormat3, Command::UseFormat4]).prop_map(Step::UseFormat),
+        4 => select(vec![Command::UseFormat(3), Command::UseFormat(4)]).prop_map(Step::UseFormat),
     ];
     vec((0..2usize, step), 1..200)
 }
@@ -216,14 +216,24 @@ impl Run {
                 let group = ["a", "b"][back as usize % 2].to_owned();
                 let operation = match (list.map(|list| LISTS[list]), back) {
                     (None, _) => Operation::Cancel(task),
-                    (Some(list), 0..2) => Operation::CancelAll(list, None),
-                    (Some(TaskList::Dead), 2..4) => Operation::RetryGroup(group, None),
-                    (Some(list), _) => Operation::CancelGroup(list, group, None),
+                    (Some(list), 0..2) => samples::cancel_list(list, None),
+                    (Some(TaskList::Dead), 2..4) => samples::retry_group(&group),
+                    (Some(list), _) => samples::cancel_list(list, Some(&group)),
                 };
                 self.write(shard, channel, operation, true);
             }
             Step::Lease { channel, limit, lease_ms } => {
-                let effect = self.command(Some(Command::Lease { id: 3, channel: key(channel), limit, lease_ms }), true);
+                let effect = self.command(
+                    Some(Command::Lease {
+                        id: 3,
+                        channel: key(channel),
+                        limit,
+                        lease_ms,
+                        acks: None,
+                        details: TakeDetails::default(),
+                    }),
+                    true,
+                );
                 let tasks = self.channels[channel].lease(limit, lease_ms);
                 self.leases.extend(tasks.iter().map(|task| (channel, task.lease)));
                 self.leases.drain(..self.leases.len().saturating_sub(6));
@@ -232,18 +242,18 @@ impl Run {
             Step::Settle { lease, kind, millis, channel } if !self.leases.is_empty() => {
                 let (own, lease) = *lease.get(&self.leases);
                 let operation = match kind {
-                    0 => Operation::Ack(lease),
-                    1 => Operation::Ack(Lease { serial: lease.serial + 1, ..lease }),
+                    0 => Operation::Ack(lease, None),
+                    1 => Operation::Ack(Lease { serial: lease.serial + 1, ..lease }, None),
                     2..=4 => nack(lease, millis, kind == 2),
                     5 | 6 => Operation::Extend { lease, lease_ms: millis.map(|millis| millis + 1_000) },
-                    7 => Operation::Release(self.leases.iter().map(|(_, lease)| *lease).collect()),
-                    8 => Operation::Retry(millis.map(|_| lease.task)),
+                    7 => Operation::Disconnect(self.leases.iter().map(|(_, lease)| *lease).collect()),
+                    8 => Operation::retry(millis.map(|_| lease.task)),
                     9 => Operation::Discard(millis.map(|_| lease.task)),
                     10 | 11 => {
                         let error = "e".repeat(1 + lease.task.offset as usize % 9);
                         nack_with_error(lease, millis, kind == 10, error)
                     }
-                    12 => Operation::GiveBack { lease, delay_ms: millis.unwrap_or(0) },
+                    12 => Operation::release(lease, millis.unwrap_or(0)),
                     _ => Operation::Reported(self.leases.iter().map(|(_, lease)| (lease.task, lease.serial)).collect()),
                 };
                 self.write(shard, channel.unwrap_or(own), operation, kind != 10 && millis != Some(1) || kind < 10);
@@ -388,12 +398,12 @@ impl Run {
         }
         for channel in [2, 3] {
             self.step(0, Step::Wait(2_000_000));
-            self.write(0, channel, Operation::CancelAll(TaskList::Blocked, None), true);
+            self.write(0, channel, samples::cancel_list(TaskList::Blocked, None), true);
             self.write(0, channel, Operation::Discard(None), true);
             self.step(0, Step::Wait(2_000_000));
             while self.channels[channel].describe().counts.ready > 0 {
                 self.step(0, Step::Lease { channel, limit: 1, lease_ms: None });
-                self.write(0, channel, Operation::Ack(self.leases.last().unwrap().1), true);
+                self.write(0, channel, Operation::Ack(self.leases.last().unwrap().1, None), true);
             }
         }
         let (machine, rows) = &self.replicas[1];

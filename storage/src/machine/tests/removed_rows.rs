@@ -53,7 +53,14 @@ impl Node {
     }
 
     fn lease(&mut self) -> Lease {
-        match self.apply(Some(Command::Lease { id: 1, channel: CHANNEL, limit: 1, lease_ms: None })) {
+        match self.apply(Some(Command::Lease {
+            id: 1,
+            channel: CHANNEL,
+            limit: 1,
+            lease_ms: None,
+            acks: None,
+            details: TakeDetails::default(),
+        })) {
             Some(Effect::Leased { tasks, .. }) => tasks[0].lease,
             other => panic!("{other:?}"),
         }
@@ -82,16 +89,16 @@ fn work_through_a_queue() {
         node.write(CHANNEL, Operation::Append(messages(QUEUE, 1, 1)));
         let lease = node.lease();
         node.write(CHANNEL, nack(lease, None, true));
-        node.write(CHANNEL, Operation::Retry(Some(lease.task)));
+        node.write(CHANNEL, Operation::retry(Some(lease.task)));
         let lease = node.lease();
-        node.write(CHANNEL, Operation::GiveBack { lease, delay_ms: 60_000 });
-        node.write(CHANNEL, Operation::Ack(lease));
+        node.write(CHANNEL, Operation::release(lease, 60_000));
+        node.write(CHANNEL, Operation::Ack(lease, None));
     });
     for list in [TaskList::Ready, TaskList::Delayed, TaskList::Leased, TaskList::Dead] {
         let (tasks, _) = node.counted(|machine, map| machine.list_tasks(map, CHANNEL, (list, None), 10, 0).unwrap());
         assert_eq!(tasks.len(), usize::from(list == TaskList::Leased));
     }
-    node.write(CHANNEL, Operation::Ack(held));
+    node.write(CHANNEL, Operation::Ack(held, None));
     node.write(CHANNEL, Operation::Delete);
     node.apply(None);
 }

@@ -43,15 +43,15 @@ fn digest(format: u32, command: Command) -> u32 {
             *rng.pick(&[TaskList::Ready, TaskList::Delayed, TaskList::Leased, TaskList::Blocked, TaskList::Dead]);
         let (delay_ms, group) = (rng.below(3) * 200, (*rng.pick(&["a", "b", "absent"])).to_owned());
         let operation = match (rng.below(14), leases.pop()) {
-            (0, Some(lease)) => Operation::Ack(lease),
+            (0, Some(lease)) => Operation::Ack(lease, None),
             (1 | 2, Some(lease)) => nack(lease, rng.chance(50).then_some(delay_ms), false),
-            (3, Some(lease)) => Operation::GiveBack { lease, delay_ms },
+            (3, Some(lease)) => Operation::release(lease, delay_ms),
             (4, Some(lease)) if format >= 4 => Operation::Run(Cursor { offset: lease.task.offset + 1, ..lease.task }),
-            (5 | 6, _) => Operation::CancelGroup(list, group, None),
-            (7, _) => Operation::CancelAll(list, None),
-            (8, _) => Operation::RetryGroup(group, None),
-            (9, _) if format >= 5 && rng.chance(20) => Operation::Pause(keeping(500)),
-            (9, _) if format >= 4 => Operation::Resume,
+            (5 | 6, _) => samples::cancel_list(list, Some(&group)),
+            (7, _) => samples::cancel_list(list, None),
+            (8, _) => samples::retry_group(&group),
+            (9, _) if format >= 5 && rng.chance(20) => samples::pause(keeping(500)),
+            (9, _) if format >= 4 => Operation::Resume(None),
             _ => add(&mut rng, format),
         };
         digest.update(&encode(&store.write(operation)));
@@ -67,8 +67,12 @@ fn digest(format: u32, command: Command) -> u32 {
 /// The digests are from the last commit without format 7.
 #[test]
 fn the_earlier_formats_have_the_same_results_and_rows() {
-    let formats =
-        [(3, Command::UseFormat3), (4, Command::UseFormat4), (5, Command::UseFormat5), (6, Command::UseFormat6)];
+    let formats = [
+        (3, Command::UseFormat(3)),
+        (4, Command::UseFormat(4)),
+        (5, Command::UseFormat(5)),
+        (6, Command::UseFormat(6)),
+    ];
     assert_eq!(
         formats.map(|(format, command)| digest(format, command)),
         [2_134_249_793, 4_255_072_168, 3_167_606_141, 322_906_969]

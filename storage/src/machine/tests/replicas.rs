@@ -36,8 +36,8 @@ impl Replicas {
     }
 
     pub(super) fn use_format_3(&mut self) {
-        self.steady.apply(Some(Command::UseFormat3));
-        self.restless.apply(Some(Command::UseFormat3));
+        self.steady.apply(Some(Command::UseFormat(3)));
+        self.restless.apply(Some(Command::UseFormat(3)));
     }
 
     pub(super) fn write(&mut self, channel: ChannelKey, operation: Operation) -> Outcome {

@@ -108,8 +108,8 @@ impl Run {
             matches!(task.status, TaskStatus::Leased { .. }) && operation.lease().is_none_or(|acked| acked == *lease)
         });
         let (ending, result) = match operation {
-            Operation::Ack(_) => (Ending::Succeeded, None),
-            Operation::AckWithResult(_, result) => (Ending::Succeeded, Some(result)),
+            Operation::Ack(_, None) => (Ending::Succeeded, None),
+            Operation::Ack(_, Some(result)) => (Ending::Succeeded, Some(result)),
             Operation::Append(_) => (Ending::Replaced, None),
             _ => (Ending::Cancelled, None),
         };
@@ -137,7 +137,7 @@ impl Run {
     fn lease(&mut self, queue: Queue) {
         let worker = Some(self.serial.to_string());
         let details = TakeDetails { worker: worker.clone(), results: Vec::new() };
-        let command = Command::LeaseWith { id: 1, channel: queue.key, acks: None, limit: 2, lease_ms: None, details };
+        let command = Command::Lease { id: 1, channel: queue.key, acks: None, limit: 2, lease_ms: None, details };
         let [first, second, plain] = self.stores.each_mut().map(|store| store.apply(Some(command.clone())));
         assert!(first == plain && second == plain, "records affect leases");
         let Some(Effect::Leased { tasks, .. }) = first else { panic!() };
@@ -153,9 +153,9 @@ impl Run {
         let age = self.rng.below(3) as usize;
         let Some(&(_, lease)) = self.leases.iter().filter(|(key, _)| *key == queue.key).nth_back(age) else { return };
         let operation = match self.rng.below(12) {
-            0..4 => Operation::AckWithResult(lease, TaskResult::Json(self.serial.to_string())),
-            4 => Operation::AckWithResult(lease, TaskResult::Omitted),
-            5 => Operation::Ack(lease),
+            0..4 => Operation::Ack(lease, Some(TaskResult::Json(self.serial.to_string()))),
+            4 => Operation::Ack(lease, Some(TaskResult::Omitted)),
+            5 => Operation::Ack(lease, None),
             6 => Operation::Extend { lease, lease_ms: None },
             7 => nack_with_error(lease, None, age == 0, String::new()),
             8 => Operation::Discard(Some(lease.task)),
@@ -212,7 +212,7 @@ impl Run {
     fn switch_to_format_6(&mut self) {
         self.has_format_6 = true;
         for store in &mut self.stores {
-            store.apply(Some(Command::UseFormat6));
+            store.apply(Some(Command::UseFormat(6)));
             store.apply(Some(Command::SetClockOffset(CLOCK_OFFSET)));
         }
     }

@@ -40,7 +40,7 @@ fn costs(groups: u64) -> Vec<usize> {
     let mut costs = vec![store.map.touched()];
     let tasks = store.lease(10);
     costs.push(store.map.touched());
-    store.write(Operation::Ack(tasks[0].lease)).unwrap();
+    store.write(Operation::Ack(tasks[0].lease, None)).unwrap();
     costs.push(store.map.touched());
     for list in [TaskList::Ready, TaskList::Blocked] {
         assert_eq!(store.machine.list_tasks(&store.map, CHANNEL, (list, None), 50, 0).unwrap().0.len(), 50);
@@ -64,7 +64,7 @@ fn a_task_without_a_group_touches_one_row_fewer_than_in_format_1() {
     let cost = |mut store: Store| {
         store.append(messages(QUEUE, 100, 1)).unwrap();
         for task in store.lease(100) {
-            store.write(Operation::Ack(task.lease)).unwrap();
+            store.write(Operation::Ack(task.lease, None)).unwrap();
         }
         store.map.touched()
     };
@@ -89,7 +89,8 @@ fn cancel_all(list: TaskList) {
     let mut progress = None;
     let mut counts = Vec::new();
     let last = loop {
-        match store.write(Operation::CancelAll(list, progress)).unwrap() {
+        match store.write(Operation::CancelAll { tasks: Cancelled::Listed(list, None), as_of: None, progress }).unwrap()
+        {
             Written::Cancelled(count, next) => {
                 counts.push(count);
                 progress = Some(next);
@@ -171,8 +172,8 @@ fn a_group_is_listed_and_cancelled_in_bounded_steps_and_other_groups_stay() {
         let mut store = with_two_groups(list);
         let expected = if list == TaskList::Blocked { vec![3] } else { vec![1, 0, 2] };
         assert_eq!(pages(&store, list, "a"), expected, "{list:?}");
-        assert_eq!(steps(&mut store, Operation::CancelGroup(list, "none".into(), None)).iter().sum::<u64>(), 0);
-        let counts = steps(&mut store, Operation::CancelGroup(list, "a".into(), None));
+        assert_eq!(steps(&mut store, samples::cancel_list(list, Some("none"))).iter().sum::<u64>(), 0);
+        let counts = steps(&mut store, samples::cancel_list(list, Some("a")));
         assert!(counts.iter().map(|count| *count as usize).eq(expected), "{list:?}: {counts:?}");
         assert_eq!(["a", "b"].map(|group| pages(&store, list, group).iter().sum::<usize>()), [0, 2_500], "{list:?}");
     }
@@ -189,7 +190,7 @@ fn a_position_in_another_group_does_not_widen_the_selection() {
 #[test]
 fn a_dead_letter_that_fails_again_during_the_retry_of_its_group_stays_dead() {
     let mut store = with_two_groups(TaskList::Dead);
-    let mut operation = Operation::RetryGroup("b".into(), None);
+    let mut operation = samples::retry_group("b");
     let Ok(Written::Cancelled(first, next)) = store.write(operation.clone()) else { panic!() };
     add(&mut store, QUEUE, [("b".into(), 1)]);
     for Task { lease, .. } in [store.lease(1_000), store.lease(1_000)].concat() {
@@ -204,7 +205,7 @@ fn a_dead_letter_that_fails_again_during_the_retry_of_its_group_stays_dead() {
 #[ignore = "long: scripts/test-long"]
 fn a_dead_letter_that_a_sweep_has_yet_to_reach_is_delayed_or_gone() {
     for (operation, status) in
-        [(Operation::Retry(None), Some(TaskStatus::Delayed { remaining_ms: 0 })), (Operation::Discard(None), None)]
+        [(Operation::retry(None), Some(TaskStatus::Delayed { remaining_ms: 0 })), (Operation::Discard(None), None)]
     {
         let mut store = store();
         store.append(messages(QUEUE, 4 * STEP_ROWS, 1)).unwrap();
@@ -241,12 +242,13 @@ fn the_entries_and_rows_of_format_2_do_not_change() {
     let tasks = store.lease(2);
     for operation in [
         nack_with_error(tasks[0].lease, None, true, "e".into()),
-        Operation::GiveBack { lease: tasks[1].lease, delay_ms: 5 },
+        Operation::release(tasks[1].lease, 5),
         Operation::Cancel(task),
-        Operation::CancelAll(
-            TaskList::Leased,
-            Some(Cancellation { time: 1, sequence: 2, after: ListPosition([3, 4, 5]) }),
-        ),
+        Operation::CancelAll {
+            tasks: Cancelled::Listed(TaskList::Leased, None),
+            as_of: None,
+            progress: Some(Cancellation { time: 1, sequence: 2, after: ListPosition([3, 4, 5]) }),
+        },
         Operation::Reported(vec![(task, 1)]),
     ] {
         store.write(operation).unwrap();

@@ -10,7 +10,10 @@ use crate::protocol::{
 
 /// Returns the oldest layout that holds every field that is set.
 #[inline]
-fn layout(append: &Append) -> Layout {
+pub(super) fn layout(append: &Append) -> Layout {
+    if append.options.is_none() {
+        return if append.quota.is_some() { Layout::AppendWithQuota } else { Layout::Append };
+    }
     // The pattern names every field, so that a new one does not compile until it has a layout.
     let AppendOptions { keys, strict, feeds, records, groups, terms, priorities, owner, forbidden_schedules, run } =
         append.options();
@@ -37,21 +40,12 @@ fn layout(append: &Append) -> Layout {
     }
 }
 
+/// Returns the storage format that its settings need. Those of a feed switch the store only to format 7.
 #[inline]
-pub(super) fn format(append: &Append) -> u32 {
-    let for_settings = append.settings.kind.format();
-    let Some(options) = &append.options else { return for_settings };
-    // The settings of a feed switch the store only to format 7.
-    let mut feeds = options.records.iter().flat_map(|records| &records.targets);
-    for_settings.max(match layout(append) {
-        Layout::AppendWithPriorities => 8,
-        _ if feeds.any(|feed| feed.settings.kind.format() == 7) => 7,
-        Layout::AppendWithTerms | Layout::AppendStoredRun => 7,
-        Layout::AppendWithDelays => 6,
-        Layout::AppendConfiguredRun => 5,
-        Layout::AppendReplacing => 4,
-        _ => 1,
-    })
+pub(super) fn settings_format(append: &Append) -> u32 {
+    let feeds = append.options().records.iter().flat_map(|records| &records.targets);
+    let of_feeds = feeds.map(|feed| feed.settings.kind.format()).filter(|format| *format == 7);
+    of_feeds.fold(append.settings.kind.format(), u32::max)
 }
 
 #[inline]

@@ -7,7 +7,7 @@ use super::{Layout, next};
 use crate::protocol::{Failure, Nack, Wait};
 
 /// Returns the oldest layout that holds every field that is set.
-fn layout(nack: &Nack) -> Layout {
+pub(super) fn layout(nack: &Nack) -> Layout {
     // The pattern names every field, so that a new one does not compile until it has a layout.
     let Nack { lease: _, wait, is_dead, error, failure, quota } = nack;
     match wait {
@@ -16,15 +16,6 @@ fn layout(nack: &Nack) -> Layout {
         _ if failure.is_some() => Layout::NackWithFailure,
         _ if error.is_some() => Layout::NackWithError,
         _ => Layout::Nack,
-    }
-}
-
-pub(super) fn format(nack: &Nack) -> u32 {
-    match layout(nack) {
-        Layout::NackUntil => 7,
-        Layout::NackWithQuota => 5,
-        Layout::NackWithFailure => 4,
-        _ => 1,
     }
 }
 

@@ -104,16 +104,16 @@ fn the_settings_of_a_queue_get_the_oldest_layout_that_holds_them() {
         assert_eq!(encode(&Kind::Queue(queue))[0], layout);
         check(Operation::Append(append(queue)), 0, format);
         check(Operation::Configure { revision: 1, settings: settings(queue) }, 10, format);
-        check(Operation::Pause(settings(queue)), 27, format.max(4));
+        check(samples::pause(settings(queue)), 27, format.max(4));
     }
 }
 
 /// The logs in `tests/released` have the other operations of 0.11.
 #[test]
 fn the_rare_operations_keep_their_layouts() {
-    check(Operation::Release(Vec::new()), 4, 1);
+    check(Operation::Disconnect(Vec::new()), 4, 1);
     check(Operation::CloseIfEmpty, 9, 1);
-    check(Operation::Resume, 28, 4);
+    check(Operation::Resume(None), 28, 4);
 }
 
 #[test]

@@ -222,7 +222,7 @@ impl Disk {
     /// A durable channel was created. Until this node is live, it only learns of those that exist already.
     pub(super) fn on_channel_created(&mut self, bus: &mut Bus, is_queue: bool) {
         if is_queue && bus.members().node_of(bus.node_session()).is_some() {
-            self.session.use_format_8(bus);
+            self.session.use_format(bus, 8);
         }
         self.on_control_change(bus);
     }
@@ -283,7 +283,7 @@ impl Disk {
             // Every node votes on the partition's wall clock, and stored delays move to that clock.
             self.session.report_clock(bus);
             if self.coordinator.overview().local.tasks.delayed > 0 {
-                self.session.use_format_7(bus);
+                self.session.use_format(bus, 7);
             }
             for step in self.coordinator.next_deletions(bus) {
                 self.purge(bus, step);

@@ -81,8 +81,8 @@ pub(super) fn append_quota(bus: &Bus, id: ChannelId, frames: &[u8]) -> Option<Qu
 pub(super) fn complete(bus: &Bus, id: ChannelId, operation: Operation) -> Operation {
     match operation {
         Operation::Nack(nack) => Operation::Nack(Nack { quota: quota(bus, id), ..nack }),
-        Operation::GiveBack { lease, delay_ms: delay_ms @ 1.. } => {
-            Operation::Postpone { lease, wait: Wait::For(delay_ms), time: bus.millis(), pauses: false }
+        Operation::Release { lease, wait, pauses, .. } if wait != Wait::NONE => {
+            Operation::Release { lease, wait, time: bus.millis(), pauses }
         }
         other => other,
     }

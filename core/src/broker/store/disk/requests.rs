@@ -2,8 +2,8 @@
 //! *query* is any other request. Each has a `purpose`, which says what to do with its response.
 
 use wrs_storage::protocol::{
-    APPEND_BYTES_MAX, AppendOptions, CancelKey, ChannelKey, Import, Input, Kind, Nack, Operation, Refusal, Request,
-    TakeDetails, Wait, Written,
+    APPEND_BYTES_MAX, AppendOptions, CancelKey, Cancelled, ChannelKey, Import, Input, Kind, Nack, Operation, Refusal,
+    Request, Wait, Written,
 };
 
 use super::{CHECK_INTERVAL, Disk, Query, Write, coordinator, key_of, messages, operations, records, task_options};
@@ -79,7 +79,7 @@ impl Disk {
             append.set_options(with_keys(options));
             operations::attach_traces(&mut append, &tasks);
             if task_options::depends_on_format_8(&append) {
-                self.session.use_format_8(bus);
+                self.session.use_format(bus, 8);
             }
         } else if let Some(feeds) = operations::feeds(bus.catalogue, channel) {
             let records = records::prepare(bus, &append, &feeds);
@@ -96,7 +96,7 @@ impl Disk {
             self.session.report_clock(bus);
         }
         if settings.is_queue() && has_waits {
-            self.session.use_format_7(bus);
+            self.session.use_format(bus, 7);
         }
         self.write(bus, key, Operation::Append(append), Write::Append(pending));
     }
@@ -157,47 +157,33 @@ impl Disk {
         }
         let request = match request {
             StorageRequest::Write(operation) => {
-                if matches!(
-                    operation,
-                    Operation::GiveBack { delay_ms: 1.., .. }
-                        | Operation::Nack(Nack { wait: Some(Wait::For(1..)), .. })
-                        | Operation::Postpone { .. }
-                ) {
-                    self.session.use_format_7(bus);
-                }
-                if matches!(operation, Operation::CancelGroup(..) | Operation::RetryGroup(..)) {
-                    self.session.use_format_8(bus);
+                match operation {
+                    Operation::Release { wait, .. } if wait != Wait::NONE => self.session.use_format(bus, 7),
+                    Operation::Nack(Nack { wait: Some(Wait::For(1..)), .. }) => self.session.use_format(bus, 7),
+                    // The census finds a group's tasks without reading the others.
+                    Operation::CancelAll { .. } | Operation::Retry { .. } if operation.group().is_some() => {
+                        self.session.use_format(bus, 8)
+                    }
+                    _ => {}
                 }
                 return self.write(bus, channel, operations::complete(bus, id, operation), Write::Client(tag));
             }
             StorageRequest::CancelOnce { group, key, progress } => {
                 let key = Some(Box::new(CancelKey { digest: key, settings }));
-                let operation = Operation::CancelWholeGroup { group, as_of: None, progress, key };
+                let operation = Operation::CancelAll { tasks: Cancelled::Waiting(group, key), as_of: None, progress };
                 return self.write(bus, channel, operation, Write::Client(tag));
             }
-            StorageRequest::Pause { group: Some(group), duration_ms } => {
-                let operation = Operation::PauseGroup { settings, group, duration_ms, time: bus.millis() };
-                return self.write(bus, channel, operation, Write::Client(tag));
-            }
-            StorageRequest::Pause { group: None, duration_ms: None } => {
-                return self.write(bus, channel, Operation::Pause(settings), Write::Client(tag));
-            }
-            StorageRequest::Pause { group: None, duration_ms: Some(duration_ms) } => {
-                self.session.use_format_7(bus);
-                let operation = Operation::PauseFor { settings, duration_ms, time: bus.millis() };
+            StorageRequest::Pause { group, duration_ms } => {
+                if duration_ms.is_some() {
+                    self.session.use_format(bus, 7);
+                }
+                let operation = Operation::Pause { settings, group, duration_ms, time: bus.millis() };
                 return self.write(bus, channel, operation, Write::Client(tag));
             }
             StorageRequest::Offer { offer, time, revision, group, frame } => {
                 let batch = Batch { from: bus.client(tag.key), key: None, frames: frame };
                 let operation = operations::offer(bus, id, settings, (offer, time, revision), group, &batch);
                 return self.write(bus, channel, operation, Write::Client(tag));
-            }
-            StorageRequest::AckAndTake { acks, limit, lease_ms, details } => {
-                if !details.is_empty() {
-                    Request::TakeWith { ticket, channel, limit, lease_ms, waits: false, acks: Some(acks), details }
-                } else {
-                    Request::AckAndTake { ticket, channel, acks, limit, lease_ms }
-                }
             }
             StorageRequest::Configure => {
                 return match operations::configuration(bus, id) {
@@ -206,28 +192,21 @@ impl Disk {
                 };
             }
             StorageRequest::Sizes(channels) => sizes_request(bus, ticket, &channels),
-            StorageRequest::Take { limit, lease_ms, waits, worker } => {
-                self.takes.insert((tag, ticket));
-                if worker.is_some() {
-                    let details = TakeDetails { worker, results: Vec::new() };
-                    Request::TakeWith { ticket, channel, limit, lease_ms, waits, acks: None, details }
-                } else {
-                    Request::Take { ticket, channel, limit, lease_ms, waits }
+            StorageRequest::Take { limit, lease_ms, waits, acks, details } => {
+                if acks.is_none() {
+                    self.takes.insert((tag, ticket));
                 }
+                Request::Take { ticket, channel, limit, lease_ms, waits, acks, details }
             }
-            StorageRequest::ListTasks { list, group: Some(group), after, limit } => {
-                Request::ListGroup { ticket, channel, list, group, after, limit }
-            }
-            StorageRequest::ListTasks { list, group: None, after, limit } => {
-                Request::ListTasks { ticket, channel, list, after, limit }
+            StorageRequest::ListTasks { list, group, after, limit } => {
+                Request::ListTasks { ticket, channel, list, group, after, limit }
             }
             StorageRequest::Groups(query) => {
-                self.session.use_format_8(bus);
+                self.session.use_format(bus, 8);
                 Request::Groups { ticket, channel, query }
             }
             StorageRequest::DescribeQueue => Request::DescribeQueues { ticket, channels: vec![channel] },
-            StorageRequest::GetTaskOrRecord(task) => Request::GetTaskOrRecord { ticket, channel, task },
-            StorageRequest::GetTask(task) => Request::GetTask { ticket, channel, task },
+            StorageRequest::GetTask { task, finds_record } => Request::GetTask { ticket, channel, task, finds_record },
         };
         self.try_query(bus, ticket, request, Query::Client(tag, channel));
     }
@@ -243,7 +222,7 @@ impl Disk {
             ScheduleRequest::Query(query) => Request::Schedules { ticket, query },
             ScheduleRequest::Put(queue, definition) => {
                 // The schedule starts at the time of the wall clock, which must be current.
-                self.session.use_format_7(bus);
+                self.session.use_format(bus, 7);
                 self.session.report_clock(bus);
                 let operation = operations::put_schedule(bus, queue, definition);
                 return self.write(bus, ChannelKey(0), operation, Write::Client(tag));

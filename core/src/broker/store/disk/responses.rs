@@ -3,7 +3,7 @@
 
 use wrs_storage::protocol::{
     ChannelKey, Leadership, Operation, Page as StoredPage, QueueStats, Refusal, Request, Response, Resume, Task,
-    TaskList, Written,
+    Written,
 };
 
 use super::wildcards::FollowsAll;
@@ -188,18 +188,8 @@ impl Disk {
     /// Counts the tasks that a write has affected, if it deletes them.
     fn count_deleted_tasks(&self, bus: &mut Bus, number: u64, tasks: u64) {
         let counter = match self.session.operation(number) {
-            Some(
-                Operation::Discard(_)
-                | Operation::CancelGroup(TaskList::Dead, ..)
-                | Operation::CancelAsOf { list: TaskList::Dead, .. },
-            ) => Counter::TasksDiscarded,
-            Some(
-                Operation::Cancel(_)
-                | Operation::CancelAll(..)
-                | Operation::CancelGroup(..)
-                | Operation::CancelWholeGroup { .. }
-                | Operation::CancelAsOf { .. },
-            ) => Counter::TasksCancelled,
+            Some(operation) if operation.discards() => Counter::TasksDiscarded,
+            Some(Operation::Cancel(_) | Operation::CancelAll { .. }) => Counter::TasksCancelled,
             _ => return,
         };
         bus.metrics().increase(counter, tasks);
@@ -234,7 +224,7 @@ impl Disk {
     fn release_if_gone(&mut self, bus: &mut Bus, tag: Tag, key: ChannelKey, tasks: &[Task]) {
         if !self.requests.contains_key(&tag) && !tasks.is_empty() {
             let leases = tasks.iter().map(|task| task.lease).collect();
-            self.write(bus, key, Operation::Release(leases), Write::Release);
+            self.write(bus, key, Operation::Disconnect(leases), Write::Release);
         }
     }
 

@@ -35,6 +35,8 @@ const BATCH_WRITES_MAX: usize = 128;
 const BATCH_BYTES_MAX: usize = 64 << 10;
 /// How often shard 0, and any shard that uses queues, tells the leader the time of day.
 const CLOCK_REPORT_INTERVAL_MS: u64 = 1_000;
+/// The storage format that every shard asks for.
+const OLDEST_FORMAT: u32 = 6;
 
 #[derive(Debug)]
 struct PendingWrite<W> {
@@ -72,10 +74,8 @@ pub(super) struct Session<W, Q: Boxable> {
     uncredited: u64,
     /// The last time that was reported to the current leader, in milliseconds since 1970, or 0.
     reported_clock: u64,
-    /// Whether this shard has asked for storage format 7.
-    uses_format_7: bool,
-    /// The same for storage format 8.
-    uses_format_8: bool,
+    /// The newest storage format that this shard has asked for, apart from format 9.
+    format: u32,
     /// Whether a write has depended on storage format 9, and whether the current leader has been asked for it.
     needs_format_9: bool,
     has_asked_for_format_9: bool,
@@ -94,8 +94,7 @@ impl<W, Q: Boxable> Default for Session<W, Q> {
             queries: BoxedMap::new(),
             uncredited: 0,
             reported_clock: 0,
-            uses_format_7: false,
-            uses_format_8: false,
+            format: OLDEST_FORMAT,
             needs_format_9: false,
             has_asked_for_format_9: false,
         }
@@ -142,13 +141,7 @@ impl<W, Q: Boxable> Session<W, Q> {
             let mut key = LeaseKey([0; 32]);
             bus.env.random.fill(&mut key.0);
             send(bus, leader, Request::OfferLeaseKey(key));
-            send(bus, leader, Request::UseFormat6);
-            if self.uses_format_7 {
-                send(bus, leader, Request::UseFormat7);
-            }
-            if self.uses_format_8 {
-                send(bus, leader, Request::UseFormat8);
-            }
+            send(bus, leader, Request::UseFormat(self.format));
             self.has_asked_for_format_9 = false;
             self.ask_for_format_9(bus);
         }
@@ -170,20 +163,11 @@ impl<W, Q: Boxable> Session<W, Q> {
         }
     }
 
-    /// Asks for storage format 7 before all later writes. Only a feature of that format or a task that waits for its delay or backoff
-    /// asks for it.
-    pub(super) fn use_format_7(&mut self, bus: &mut Bus) {
-        if !self.uses_format_7 {
-            self.uses_format_7 = true;
-            send(bus, self.leader, Request::UseFormat7);
-        }
-    }
-
-    /// Asks for storage format 8 before all later requests. Only a new queue asks for it, or a request whose result depends on it.
-    pub(super) fn use_format_8(&mut self, bus: &mut Bus) {
-        if !self.uses_format_8 {
-            self.uses_format_8 = true;
-            send(bus, self.leader, Request::UseFormat8);
+    /// Asks for a storage format before all later requests. Only a request whose result depends on the format asks for it.
+    pub(super) fn use_format(&mut self, bus: &mut Bus, format: u32) {
+        if self.format < format {
+            self.format = format;
+            send(bus, self.leader, Request::UseFormat(format));
         }
     }
 
@@ -192,7 +176,7 @@ impl<W, Q: Boxable> Session<W, Q> {
     fn ask_for_format_9(&mut self, bus: &mut Bus) {
         if self.needs_format_9 && !self.has_asked_for_format_9 && bus.all_support(FORMAT_9_SINCE) {
             self.has_asked_for_format_9 = true;
-            send(bus, self.leader, Request::UseFormat9);
+            send(bus, self.leader, Request::UseFormat(9));
         }
     }
 
@@ -327,9 +311,7 @@ impl<W, Q: Boxable> Session<W, Q> {
     pub(super) fn cancel_take(&mut self, bus: &mut Bus, ticket: u64) {
         self.flush(bus);
         let Some(query) = self.queries.get_mut(&ticket) else { return };
-        if let Request::Take { channel, waits: waits @ true, limit, .. }
-        | Request::TakeWith { channel, waits: waits @ true, limit, .. } = &mut query.request
-        {
+        if let Request::Take { channel, waits: waits @ true, limit, .. } = &mut query.request {
             // A later leader only confirms the cancellation.
             *waits = false;
             *limit = 0;
@@ -368,7 +350,7 @@ impl<W, Q: Boxable> Session<W, Q> {
             let limit = match (leader, &query.request) {
                 (None, _) => LEADER_WAIT,
                 // Its response may have tasks, which would stay leased.
-                (Some(_), request) if request.is_take() => return false,
+                (Some(_), Request::Take { .. }) => return false,
                 (Some(_), _) => RESPONSE_WAIT,
             };
             now.since(query.since) >= limit && !persists(*ticket, &query.purpose)

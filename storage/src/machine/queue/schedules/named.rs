@@ -93,7 +93,7 @@ impl NamedRow {
 
     fn put(&self, update: &mut Update, group: &str) -> Result<()> {
         update.put(&key(GroupId::of(group)), self)?;
-        if update.wall_clock.has_format_7() {
+        if update.wall_clock.has_wall_delays() {
             return Ok(());
         }
         // The queue's row is from format 4. Formats 5 and 6 still write and charge it, so every replica must.

@@ -12,8 +12,8 @@ const REQUEST_WINDOW: u64 = WINDOW / 2;
 
 /// The results of writes are never held back, because each shard limits its unconfirmed writes.
 #[derive(Default)]
-pub(super) struct Outbox {
-    responses: Vec<(ShardAddr, Response)>,
+pub(super) struct Responses {
+    unsent: Vec<(ShardAddr, Response)>,
     windows: BTreeMap<ShardAddr, Window>,
 }
 
@@ -27,7 +27,7 @@ struct Window {
     is_unreachable: bool,
 }
 
-impl Outbox {
+impl Responses {
     /// Makes a shard a recipient. Responses to other shards are dropped.
     pub(super) fn open(&mut self, shard: ShardAddr) {
         self.windows.entry(shard).or_default();
@@ -36,7 +36,7 @@ impl Outbox {
     pub(super) fn send(&mut self, to: ShardAddr, response: Response) {
         if let Some(window) = self.windows.get_mut(&to) {
             window.sent += response.cost();
-            self.responses.push((to, response));
+            self.unsent.push((to, response));
         }
     }
 
@@ -78,10 +78,10 @@ impl Outbox {
 
     pub(super) fn forget(&mut self, session: u64) {
         self.windows.retain(|shard, _| shard.session != session);
-        self.responses.retain(|(shard, _)| shard.session != session);
+        self.unsent.retain(|(shard, _)| shard.session != session);
     }
 
     pub(super) fn take(&mut self) -> Vec<(ShardAddr, Response)> {
-        std::mem::take(&mut self.responses)
+        std::mem::take(&mut self.unsent)
     }
 }
