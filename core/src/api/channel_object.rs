@@ -163,7 +163,7 @@ fn put_activity(out: &mut BytesMut, activity: Option<QueueActivity>) {
         failing_ms,
         paused_until,
         as_of,
-        paused_groups: _,
+        paused_groups,
     }) = activity
     else {
         return out
@@ -173,6 +173,10 @@ fn put_activity(out: &mut BytesMut, activity: Option<QueueActivity>) {
     if let Some(end) = paused_until {
         out.put_slice(b",\"pausedUntil\":");
         put_decimal(out, end);
+    }
+    if paused_groups > 0 {
+        out.put_slice(b",\"pausedGroups\":");
+        put_decimal(out, paused_groups.into());
     }
     if let Some(as_of) = as_of {
         out.put_slice(format!(",\"asOf\":\"{}\"", super::queue::as_of_text(as_of)).as_bytes());

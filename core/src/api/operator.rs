@@ -69,6 +69,7 @@ impl ListParameters {
             user: filter_text(query, &opt::USER)?,
             channel: filter_text(query, &opt::CHANNEL)?.map(|channel| channel.replace(' ', "+")),
             address: address.map(|address| address.to_canonical()),
+            search: filter_text(query, &opt::SEARCH)?.map(|text| text.to_lowercase()),
         };
         let node = opt::NODE
             .in_query(query)

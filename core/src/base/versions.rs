@@ -4,6 +4,8 @@
 
 /// Storage format 9, in which a task that has started outlives a replacement and the cancellation of its group.
 pub(crate) const FORMAT_9_SINCE: u8 = 15;
+/// The lists of connections and refusals can be searched by a part of a user's name (`RowFilter::search`).
+pub(crate) const USER_SEARCH_SINCE: u8 = 15;
 /// An idle channel that does not expire leaves the quota of its creator (`Properties::has_left_quota`).
 pub(crate) const LEAVING_QUOTA_SINCE: u8 = 15;
 /// A conversion can end with the channel still in memory (`Channel::unsealed` and `Properties::is_postponed`).

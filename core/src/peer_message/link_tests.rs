@@ -245,7 +245,8 @@ fn storage_unicasts() -> Vec<(&'static str, StorageMessage)> {
 }
 
 fn operator_unicasts() -> Vec<(&'static str, Unicast)> {
-    let filter = RowFilter { user: Some("ada".to_owned()), channel: None, address: Some([192, 0, 2, 1].into()) };
+    let filter =
+        RowFilter { user: Some("ada".to_owned()), channel: None, address: Some([192, 0, 2, 1].into()), search: None };
     let (client, order) = (1 << 70, ConnectionOrder::Id { after: Some(1 << 70) });
     let part = Part { rows: vec![((0, 1), serde_json::value::to_raw_value("row").unwrap())], cutoff: Some((0, 2)) };
     let failure = Failure { status: 401, code: Some("token-expired".to_owned()), detail: "Expired.".to_owned() };

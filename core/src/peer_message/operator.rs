@@ -72,6 +72,16 @@ pub(crate) struct RowFilter {
     pub(crate) user: Option<String>,
     pub(crate) channel: Option<String>,
     pub(crate) address: Option<IpAddr>,
+    /// A part of the user's name, in lower case.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) search: Option<String>,
+}
+
+impl RowFilter {
+    pub(crate) fn matches_user(&self, user: Option<&str>) -> bool {
+        self.user.as_deref().is_none_or(|wanted| Some(wanted) == user)
+            && self.search.as_deref().is_none_or(|part| user.is_some_and(|user| user.to_lowercase().contains(part)))
+    }
 }
 
 /// The order of `GET /connections`.

@@ -275,7 +275,7 @@ pub(crate) const NEW_CHANNEL: Table = Table {
     ],
     is_from_response: |name, value| match name {
         "presence" | "presenceState" => value == "false",
-        _ => ["id", "name", "clients", "paused", "pausedUntil", "asOf"].contains(&name),
+        _ => ["id", "name", "clients", "paused", "pausedUntil", "pausedGroups", "asOf"].contains(&name),
     },
     ..Table::of(&[(Body, UNNAMED_SETTINGS), (Body, &[FEED]), API_TOKEN])
 };
@@ -331,7 +331,7 @@ pub(crate) const REPLAY: Table = Table::of(&[(Query, &[opt::SINCE])]).hinting(&[
 // Operators.
 
 const PAGE: (Place, &[Opt]) = (Query, &[opt::ROW_LIMIT, opt::AFTER]);
-const CLIENT_FILTERS: (Place, &[Opt]) = (Query, &[opt::USER, opt::CHANNEL, opt::ADDRESS, opt::NODE]);
+const CLIENT_FILTERS: (Place, &[Opt]) = (Query, &[opt::USER, opt::SEARCH, opt::CHANNEL, opt::ADDRESS, opt::NODE]);
 
 /// A list without filters.
 pub(crate) const LIST: Table = Table::of(&[PAGE]);

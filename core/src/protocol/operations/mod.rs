@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::clients::Directory;
 use super::io::{Io, Timer};
-use super::request::{HttpRequest, require_api_token, verify_api_token};
+use super::request::{HttpRequest, needs_upgrade, require_api_token, verify_api_token};
 use crate::api::operator::{
     self, ConnectionOrder, ListParameters, OperatorCall, RowFilter, client_number, parse_level,
 };
@@ -30,6 +30,7 @@ use crate::auth::admission::Credentials;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::{ClientId, NodeId, ShardId};
 use crate::base::time::{Time, earlier};
+use crate::base::versions::USER_SEARCH_SINCE;
 use crate::broker::bus::interface::{AdapterId, Key, Notification, ShardAddr};
 use crate::model::name::ChannelRef;
 use crate::peer_message::operator::{Operation, OperatorMessage};
@@ -111,6 +112,10 @@ fn ask_client(io: &Io, client: ClientId, operation: Operation, message: &'static
 
 fn list_parameters(io: &Io, request: &HttpRequest) -> Result<ListParameters, Problem> {
     let mut parameters = ListParameters::read(request.query())?;
+    // An older node would ignore this filter.
+    if parameters.filter.search.is_some() && !io.broker.members().all_support(USER_SEARCH_SINCE) {
+        return Err(needs_upgrade());
+    }
     if let Some(channel) = &mut parameters.filter.channel
         && let Some(label) = io.parse_channel_label(channel)
     {
@@ -209,9 +214,9 @@ fn refusal_rows(io: &Io, filter: &RowFilter, reason: Option<&str>, limit: usize)
             (subject.user.as_deref(), subject.channel.as_deref(), subject.address.to_canonical());
         // The number of a client id serves to make the rank unique. Both parts are inverted, so that the newest comes first.
         let rank = (!millis, !client_number(ClientId { session: node_session, shard, serial: *sequence }));
-        let wanted =
-            [(filter.user.as_deref(), user), (filter.channel.as_deref(), channel), (reason, Some(incident.reason))];
+        let wanted = [(filter.channel.as_deref(), channel), (reason, Some(incident.reason))];
         if !rows.wants(rank)
+            || !filter.matches_user(user)
             || wanted.iter().any(|(wanted, actual)| wanted.is_some() && wanted != actual)
             || filter.address.is_some_and(|wanted| wanted != address)
         {

@@ -72,7 +72,7 @@ impl Listing {
         let (address, user) = (address.to_canonical(), user.as_deref());
         if !self.rows.wants(rank)
             || filter.address.is_some_and(|wanted| wanted != address)
-            || filter.user.as_deref().is_some_and(|wanted| Some(wanted) != user)
+            || !filter.matches_user(user)
         {
             return 0;
         }

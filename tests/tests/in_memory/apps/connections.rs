@@ -95,7 +95,8 @@ fn rows_describe_clients_and_can_be_filtered() {
     let id = app.manage("GET", "/channels/room:1", "")["id"].as_str().unwrap().to_lowercase();
     assert_eq!(listed(&mut app, &format!("channel={id}")), sorted([&ada, &bob]));
     assert_eq!(listed(&mut app, "address=::ffff:192.0.2.1&user=&channel=").len(), 3);
-    for query in ["user=Ada", "channel=room:2", "address=192.0.2.2", "node=1"] {
+    assert_eq!(listed(&mut app, "search=DA"), sorted([&ada, &other]));
+    for query in ["user=Ada", "search=eve", "search=da&user=bob", "channel=room:2", "address=192.0.2.2", "node=1"] {
         assert_eq!(listed(&mut app, query), [""; 0], "{query}");
     }
 }
@@ -205,6 +206,7 @@ fn a_refresh_reaches_the_connection_on_either_shard() {
     let statuses = [&*bob, &expired, "", API_TOKEN].map(|token| put(&mut app, token));
     assert_eq!((statuses, app.close_code(&socket)), ([404, 401, 401, 401], None));
     assert_eq!(app.manage("GET", "/refusals?user=bob", "")[0]["status"], 404);
+    assert_eq!(app.manage("GET", "/refusals?search=OB", ""), app.manage("GET", "/refusals?user=bob", ""));
     let token = app.jwt("ada", &json!({"wrs": {"receive": ["room:2"]}}));
     assert_eq!((put(&mut app, &token), app.close_code(&socket)), (200, Some(4403)));
     assert_eq!(put(&mut app, &token), 404);

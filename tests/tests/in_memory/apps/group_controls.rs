@@ -349,6 +349,7 @@ fn paused_groups_are_listed_even_without_tasks() {
     }
     let listed = jobs.ok("GET", "/groups?paused=true", "")["data"]["groups"].take();
     assert_eq!(texts(listed.as_array().unwrap(), "group"), ["small", "empty"]);
+    assert_eq!(jobs.ok("GET", "", "")["data"]["pausedGroups"], 2);
 }
 
 #[test]
