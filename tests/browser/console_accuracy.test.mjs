@@ -1,6 +1,7 @@
 // The console changes only what the operator means, and shows what is true: after pasted text, lost responses, deletions and restarts.
 
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { createServer } from 'node:http';
@@ -8,8 +9,9 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { eventually, startBrowser, visit, withoutChromium } from './browser.mjs';
-import { startNode } from './node_of_wrs.mjs';
+import { BINARY, startNode } from './node_of_wrs.mjs';
 import { freePort } from './ports.mjs';
+import { startPostgres } from './postgres.mjs';
 import { SETUP } from './setups.mjs';
 import { PATIENCE_MS, SETTINGS, call, manage, sign } from './users.mjs';
 
@@ -43,9 +45,10 @@ describe('the accuracy of the console', { skip: withoutChromium }, () => {
 
   const SIGN_IN = `/?auth=${SETTINGS.WRS_AUTH_TOKEN}`;
   const publish = (channel, data, query = '') => manage(node, 'POST', `/channels/${channel}/messages${query}`, data);
+  const addTasks = (queue, count) => manage(node, 'POST', `/channels/${queue}/messages`, 'task\n'.repeat(count), { 'Content-Type': 'application/x-ndjson' });
 
-  async function openConsole(t, view, allowed) {
-    const { page, leave } = await visit(browser, node.origin, SIGN_IN, { allowed });
+  async function openConsole(t, view, allowed, { origin } = node) {
+    const { page, leave } = await visit(browser, origin, SIGN_IN, { allowed });
     t.after(leave);
     page.setDefaultTimeout(PATIENCE_MS);
     // Views refresh every few seconds, and the tests would spend most of their time waiting for that.
@@ -124,6 +127,67 @@ describe('the accuracy of the console', { skip: withoutChromium }, () => {
     assert.deepEqual([await groupsIn('dead'), await groupsIn('ready')], [['late'], ['later']]);
   });
 
+  test('a bulk action affects a counted task that has returned to its state, and says why it has affected fewer', { skip: withoutQueues }, async (t) => {
+    const queue = '/channels/jobs:flaky';
+    const add = async (data) => (await publish('jobs:flaky', data)).cursor;
+    const lease = () => manage(node, 'POST', `${queue}/leases?limit=100&for=1h`);
+    const fail = (tasks, how = 'delay=1h') => Promise.all(tasks.map(({ lease }) => manage(node, 'POST', `${queue}/leases/${lease}/nack?${how}`)));
+    const run = (cursor) => manage(node, 'POST', `${queue}/tasks/${cursor}/run`);
+    const tasksIn = async (state) => (await manage(node, 'GET', `${queue}/tasks?state=${state}`)).map(({ data }) => data).sort();
+    const { page, open, dialog, press, confirm } = await openConsole(t, 'queues');
+    async function ask(state, button, count) {
+      await open(`channel?id=jobs:flaky&state=${state}`);
+      await press(button);
+      await soon(() => dialog.locator('dd').last().textContent(), count);
+    }
+
+    let cursors = await Promise.all(Array.from({ length: 50 }, () => add('flaky')));
+    await fail(await lease());
+    await ask('delayed', 'Cancel all delayed tasks', '50');
+    await Promise.all(cursors.map(run));
+    await fail(await lease());
+    await confirm('Cancel');
+    await page.getByText('Cancelled 50 tasks.').waitFor();
+
+    // The oldest task is leased during the count, and delayed at the confirmation.
+    await add('uncounted');
+    const uncounted = await lease();
+    cursors = [await add('stays'), await add('returns'), await add('starts')];
+    await fail(await lease());
+    await ask('delayed', 'Cancel all delayed tasks', '3');
+    await run(cursors[1]);
+    await add('new');
+    await fail([...uncounted, ...await lease()]);
+    await run(cursors[2]);
+    const started = await lease();
+    await confirm('Cancel');
+    await page.getByText('Cancelled 2 of 3 tasks. The others were no longer delayed.').waitFor();
+    assert.deepEqual([await tasksIn('delayed'), await tasksIn('leased')], [['new', 'uncounted'], ['starts']]);
+
+    await add('dead');
+    await fail([...started, ...await lease()], 'dead=true');
+    await ask('dead', 'Retry all dead letters', '2');
+    await manage(node, 'POST', `${queue}/dead/${cursors[2]}/retry`);
+    await fail(await lease(), 'dead=true');
+    // A task that the bulk request has retried dies again before the console sees the response.
+    await page.route(/dead\/all\/retry/, async (route) => {
+      const response = await route.fetch();
+      await fail(await lease(), 'dead=true');
+      await route.fulfill({ response });
+    });
+    await confirm('Retry');
+    await page.getByText('Retried 2 tasks.').waitFor();
+    assert.deepEqual([await tasksIn('ready'), await tasksIn('dead')], [['starts'], ['dead']]);
+
+    // Of so many tasks, the console knows only the number.
+    await addTasks('jobs:flaky', 1000);
+    await ask('ready', 'Cancel all ready tasks', '1,001');
+    await manage(node, 'POST', `${queue}/leases?for=1h`);
+    await confirm('Cancel');
+    await page.getByText('Cancelled 1,000 of 1,001 tasks. The others have moved since the count. Pause the queue').waitFor();
+    await open('queues');
+  });
+
   test('a task whose response is lost is added once, and shows its due time', { skip: withoutQueues }, async (t) => {
     await manage(node, 'PUT', '/channels/jobs:once', '{"pattern":"work-queue"}');
     const { page, dialog, press, confirm, cells } = await openConsole(t, 'channel?id=jobs:once&state=delayed');
@@ -193,6 +257,22 @@ describe('the accuracy of the console', { skip: withoutChromium }, () => {
     await confirm('Ban');
     await dialog.waitFor({ state: 'detached' });
     assert.deepEqual((await manage(node, 'GET', '/revocations')).map(({ user }) => user).filter((user) => user.startsWith('pat')), ['pat ']);
+  });
+
+  test("a part of a user's name finds connections and refusals", async (t) => {
+    for (const user of ['Émile Zola', 'camille']) {
+      await subscribe(t, 'room:search', user);
+      assert.equal((await fetch(`${node.origin}/channels/chatroom:closed/stream?token=${sign(user)}`)).status, 403);
+    }
+    const { page, open, cells } = await openConsole(t, 'overview');
+    for (const view of ['Connections', 'Refusals']) {
+      await open(view.toLowerCase());
+      await page.getByRole('heading', { name: view }).waitFor();
+      for (const [text, users] of [['MIL', ['camille', 'Émile Zola']], ['émile z', ['Émile Zola']]]) {
+        await page.getByLabel('Search').fill(text);
+        await soon(async () => (await cells(view, 'User')).sort(), users);
+      }
+    }
   });
 
   test('a search finds bans on every page, and a list returns to the previous page when its last one becomes empty', async (t) => {
@@ -301,9 +381,21 @@ describe('the accuracy of the console', { skip: withoutChromium }, () => {
       await manage(node, 'POST', `/channels/${name}/hooks`, JSON.stringify({ url: `http://127.0.0.1:${endpoint.address().port}/`, verify: false }));
     }
     await publish('hooked:broken', 'hello');
-    const { cells } = await openConsole(t, 'overview', /status of 404/);
+    const { open, cells } = await openConsole(t, 'overview', /status of 404/);
     await soon(() => cells('Webhooks that need attention', 'Channel'), ['hooked:broken']);
     for (const name of ['hooked:idle', 'hooked:broken']) await manage(node, 'DELETE', `/channels/${name}`);
+    if (withoutQueues) return;
+
+    // The tasks of a failing endpoint are delayed or dead, and hardly ever ready.
+    await manage(node, 'PUT', '/channels/hooked:tasks', '{"pattern":"work-queue"}');
+    await addTasks('hooked:tasks', 6);
+    await manage(node, 'POST', '/channels/hooked:tasks/hooks', JSON.stringify({ url: `http://127.0.0.1:${endpoint.address().port}/`, verify: false }));
+    await soon(async () => (await manage(node, 'GET', '/channels/hooked:tasks')).delayed > 0, true);
+    for (const [view, table] of [['overview', 'Webhooks that need attention'], ['webhooks', 'Webhooks'], ['channel?id=hooked:tasks', 'Webhooks']]) {
+      await open(view);
+      await soon(async () => (await cells(table, 'Undelivered')).map((text) => parseInt(text)), [6]);
+    }
+    await manage(node, 'DELETE', '/channels/hooked:tasks');
   });
 
   test('a restart shows as a gap, and resets the log level', async (t) => {
@@ -324,6 +416,32 @@ describe('the accuracy of the console', { skip: withoutChromium }, () => {
     // The engine keeps the messages of a relay.
     await soon(lines, SETUP === 'relays' ? ['after', 'before'] : ['after', 'Messages may have been missed', 'before']);
     await soon(level, 'info');
+  });
+
+  test('the overview explains the rows of a real outbox after a restart, and why its database is unavailable', { skip: withoutQueues }, async (t) => {
+    const postgres = await startPostgres(t);
+    await postgres.execute(execFileSync(BINARY, ['outbox', 'schema'], { env: {}, encoding: 'utf8' }));
+    await postgres.execute(`INSERT INTO wrs_outbox (channel, data, options) VALUES ('jobs:a', repeat('x', 2000000), NULL), ('jobs:b', '', '{"delay":"soon"}'),
+      ('none:c', '', NULL), ('jobs:d', '', '{"group":"acme"}'), ('jobs:d', '', '{"group":"acme"}')`);
+    const data = mkdtempSync(join(tmpdir(), 'wrs-console-'));
+    const own = { ...SETTINGS, WRS_DATA_DIR: data, WRS_OUTBOX: postgres.url, WRS_NAMESPACES: '{"jobs":{"pattern":"work-queue","queue":{"groupSize":1}}}' };
+    let forwarder = await startNode(own);
+    t.after(async () => { await forwarder.stop(); rmSync(data, { recursive: true }); });
+    await soon(async () => {
+      const { data } = await (await call(forwarder, 'GET', '/outbox')).json();
+      return [data?.refused.length, data?.waiting.map(({ reason }) => reason).sort()];
+    }, [2, ['group-full', 'no-channel']]);
+    assert.deepEqual(await manage(forwarder, 'GET', '/refusals?address=100::1'), []);
+    await forwarder.stop();
+    forwarder = await startNode(own);
+    await soon(async () => (await call(forwarder, 'GET', '/readyz')).status, 200);
+
+    const { page } = await openConsole(t, 'overview', /status of 50\d|ERR_/, forwarder);
+    for (const reason of [/jobs:a.*WRS_MAX_MESSAGE_SIZE/, /jobs:b.*"delay"/, /none:c.*no-channel.*Add its namespace/, /jobs:d.*acme.*group-full.*raise groupSize/]) {
+      await page.locator('table[aria-label$="rows of the outbox"] tr', { hasText: reason }).waitFor();
+    }
+    await postgres.stop();
+    await page.getByText(/cannot use the outbox: .*refused.*Committed rows stay in the table/).waitFor();
   });
 
   async function mockOutbox(page) {

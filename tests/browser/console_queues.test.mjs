@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { Relay } from '../../clients/js/backend/index.js';
-import { eventually, noSidewaysScroll, splitBadgeWords, startBrowser, visit, withoutChromium } from './browser.mjs';
+import { eventually, isInSight, noSidewaysScroll, splitBadgeWords, startBrowser, visit, withoutChromium } from './browser.mjs';
 import { startNode } from './node_of_wrs.mjs';
 import { SETUP } from './setups.mjs';
 import { PATIENCE_MS, SETTINGS, call, manage, sign } from './users.mjs';
@@ -361,6 +361,9 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     assert.deepEqual(seen.slice(1).sort(), names.toSorted());
     await showsOnlyText();
 
+    await relay.schedule('digest-8', { queue: 'jobs:invoices', cron: '0 3 29 2 *' });
+    await page.getByLabel('Find a schedule').fill('VOICE');
+    await soon(() => cells('Schedules', 'Schedule'), ['digest-8']);
     await pretend('/schedules', () => ({ disabled: true, next: null }));
     await page.getByLabel('Find a schedule').fill('gest-7');
     await soon(() => Promise.all(['Schedule', 'Source', 'Next run'].map((title) => cells('Schedules', title))), [['digest-7'], ['API'], ['disableduntil it is set again']]);
@@ -442,6 +445,11 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     await change('Pause group acme', 'Pause');
     await soon(async () => [await counts(), await cells('Groups', 'Status')], [['0', '0', '4', '0', '0'], ['fullpaused']]);
     assert.equal((await manage(node, 'GET', `/channels/${queue}`)).paused, false);
+    for (const view of ['overview', 'queues']) {
+      await open(view);
+      await page.getByRole('table', { name: view === 'queues' ? 'Queues' : ATTENTION, exact: true }).locator('tr', { hasText: queue }).getByText('1 paused group').waitFor();
+    }
+    await open(`channel?id=${queue}&state=blocked&group=acme`);
     await change('Resume group acme', 'Resume');
     await soon(counts, ['1', '0', '3', '0', '0']);
 
@@ -449,7 +457,7 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     await add('a');
     await page.getByLabel('Only this group').fill('a');
     await page.getByRole('button', { name: 'Cancel group a', exact: true }).click();
-    await soon(() => page.getByRole('dialog').locator('dd').allTextContents(), [queue, 'a', '1']);
+    await soon(() => page.getByRole('dialog').locator('dd').allTextContents(), [queue, 'a', '1, and 1 leased']);
     await add('a');
     await page.getByRole('button', { name: 'Cancel these tasks' }).click();
     await page.getByText('Cancelled 1 task.').waitFor();
@@ -458,6 +466,47 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
     await soon(counts, ['0', '1', '4', '6', '0']);
     await open(`refusals?channel=${queue}`);
     await soon(async () => /^group-full.*"acme"/.test(await cells('Refusals', 'Reason')), true);
+  });
+
+  const addToGroups = (queue, groups, data = 'task') => manage(node, 'POST', '/messages', JSON.stringify({ messages: groups.map((group) => ({ channels: [queue], data, group })) }));
+  const numbered = (count) => Array.from({ length: count }, (_, index) => `g-${String(index).padStart(3, '0')}`);
+
+  test('the tasks stay in place while groups load, a typed group loses no click, and a part of a name is no group', async (t) => {
+    const queue = 'tenants:layout';
+    await addToGroups(queue, numbered(7).flatMap((group) => [group, group, group]));
+    for (const { lease } of await manage(node, 'POST', `/channels/${queue}/leases?limit=7`)) await manage(node, 'POST', `/channels/${queue}/leases/${lease}/nack?dead=true`);
+    await manage(node, 'POST', `/channels/${queue}/pause?group=g-006`);
+    const { page, open, cells } = await openConsole(t, 'queues');
+    t.after(() => relay.deleteChannel(queue));
+    const [dialog, filter] = [page.getByRole('dialog'), page.getByLabel('Only this group')];
+    const firstTaskIsInSight = () => isInSight(page, 'table[aria-label="Blocked tasks"] tbody tr');
+    const groupsMayLoad = Promise.withResolvers();
+    await page.route(({ pathname }) => pathname.endsWith('/groups'), (route) => groupsMayLoad.promise.then(() => route.continue()));
+    await open(`channel?id=${queue}&state=blocked`);
+    await soon(firstTaskIsInSight, true);
+    const before = await filter.boundingBox();
+    const hasMoved = async () => Math.abs((await filter.boundingBox()).y - before.y) > 2;
+    groupsMayLoad.resolve();
+    await soon(async () => [(await cells('Groups', 'Group')).length, await cells('Paused groups', 'Group')], [5, ['g-006']]);
+    assert.deepEqual([await firstTaskIsInSight(), await hasMoved()], [true, false]);
+
+    await page.getByRole('button', { name: /^Dead/ }).click();
+    await page.getByRole('button', { name: 'Retry all' }).hover();
+    // The press of the button comes before the delay for typing has passed.
+    await filter.focus();
+    await page.evaluate(() => window.addEventListener('pointerdown', () => {
+      document.activeElement.value = 'g-003';
+      document.activeElement.dispatchEvent(new Event('input', { bubbles: true }));
+    }, { once: true }));
+    await page.mouse.down();
+    await page.waitForResponse(/\/tasks\?state=dead/);
+    await page.mouse.up();
+    await soon(() => dialog.locator('dd').allTextContents(), [queue, 'g-003', '1']);
+    await dialog.getByRole('button', { name: 'Go back' }).click();
+
+    await filter.fill('g-00');
+    await page.getByText('No such group has unfinished tasks').waitFor();
+    assert.deepEqual([await isInSight(page, '.tasks .notice.warn'), await page.getByRole('button', { name: /^Pause group/ }).count()], [true, 0]);
   });
 
   test('while the groups of an older release are counted, a bulk action needs consent to include uncounted tasks', async (t) => {

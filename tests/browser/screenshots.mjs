@@ -42,7 +42,7 @@ const SCENES = {
   async 'console-blocked.png'({ node, relay }) {
     for (const invoice of [1041, 1042, 1043]) await relay.publish('jobs:invoices', { invoice }, { group: 'customer-42' });
     await fail(node, 'jobs:invoices', { error: 'The mail server does not respond.', delay: '10m' });
-    return { view: 'channel?id=jobs:invoices&state=blocked', texts: ['{"invoice":1043}', 'Those with the most tasks'], from: card('Tasks') };
+    return { view: 'channel?id=jobs:invoices&state=blocked', texts: ['{"invoice":1043}', 'those with the most tasks'], from: card('Tasks') };
   },
 
   async 'console-dead.png'({ node, relay }) {

@@ -142,7 +142,7 @@ export function showChannel(root, params, signal) {
     else if (!channel.queue) body.replaceChildren(...contents(channel, own, onError));
     else {
       tasks = taskCard(own, channel, channelTokens.get(label), params, { onChange: refresh, onError });
-      body.replaceChildren(tasks.groups, tasks.element, channelWebhooks(own, channel));
+      body.replaceChildren(...tasks.cards, channelWebhooks(own, channel));
     }
   }
 
@@ -157,13 +157,10 @@ export function showChannel(root, params, signal) {
     const { data: channel } = await request(path('channels', label), { query: { token: channelTokens.get(label) }, signal });
     update(summary, ...facts(channel));
     summary.hidden = false;
-    const isNew = channel.id !== shownId;
-    if (isNew) open(channel);
+    if (channel.id !== shownId) open(channel);
     tasks?.showCounts(channel);
     activity?.show(channel);
     pause.show(channel);
-    // A link to the tasks in one state leads past the charts.
-    if (isNew && params.has('state')) tasks?.element.scrollIntoView({ block: 'center' });
   }, (error) => {
     status.report(lacksToken(label, error) ? null : error);
     for (const part of [summary, statistics]) part.classList.toggle('outdated', Boolean(error));

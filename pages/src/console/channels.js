@@ -5,7 +5,7 @@ import { html } from './dom.js';
 import { NONE, duration, exact } from './format.js';
 import { filters, liveList, searchInput } from './list.js';
 import { poll } from './poll.js';
-import { stoppedBadge } from './queue_state.js';
+import { pausedGroupsBadge, stoppedBadge } from './queue_state.js';
 import { address } from './route.js';
 import { requiresToken } from './session.js';
 import { Table } from './table.js';
@@ -35,6 +35,7 @@ import { badge, card, channelLink, code, heading } from './widgets.js';
  * @property {number | null} [oldestReadyAge]
  * @property {boolean | null} [paused]
  * @property {number | null} [pausedUntil] Only during a pause that ends by itself.
+ * @property {number} [pausedGroups] Missing if there are none.
  * @property {string | null} [asOf] Limits a bulk action to the tasks in these counts. Missing until the store has the format of 0.12.
  * @property {number | null} [waitingWorkers]
  * @property {number | null} [stalledFor]
@@ -57,7 +58,7 @@ export const expiry = ({ countdown }) => countdown < 0 ? 'never' : duration(coun
 function features(channel) {
   const { feed, history, presence, durable, closed, ready, dead } = channel;
   const badges = [feed && badge('feed'), history && badge('history'), durable && badge('durable'), closed && badge('closed'), presence && badge('presence'),
-    stoppedBadge(channel), Boolean(ready) && badge(`${exact(ready)} ready`), Boolean(dead) && badge(`${exact(dead)} dead`, 'bad')];
+    stoppedBadge(channel), pausedGroupsBadge(channel), Boolean(ready) && badge(`${exact(ready)} ready`), Boolean(dead) && badge(`${exact(dead)} dead`, 'bad')];
   return badges.some(Boolean) ? html('span', { class: 'badges' }, ...badges) : NONE;
 }
 

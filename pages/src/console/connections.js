@@ -5,7 +5,7 @@ import { askToBan } from './bans.js';
 import { confirmChange } from './dialog.js';
 import { html, update } from './dom.js';
 import { NONE, bytes, duration, exact } from './format.js';
-import { addressInput, filters, liveList, searchInput } from './list.js';
+import { addressInput, filters, liveList, searchInput, userInputs } from './list.js';
 import { address } from './route.js';
 import { Table } from './table.js';
 import { badge, channelLink, code, heading, rowButton, select, userLink, userName } from './widgets.js';
@@ -102,7 +102,7 @@ export function showConnections(root, params, signal) {
     { title: 'Backlog', kind: 'number', cell: backlog },
     { title: 'Actions', kind: 'actions', cell: actions },
   ]);
-  const wanted = () => Object.fromEntries(['user', 'channel', 'address', 'node', 'sort'].map((name) => [name, params.get(name) ?? '']));
+  const wanted = () => Object.fromEntries(['user', 'search', 'channel', 'address', 'node', 'sort'].map((name) => [name, params.get(name) ?? '']));
   const list = liveList(table, signal, {
     size: 100,
     interval: REFRESH_MS,
@@ -117,7 +117,7 @@ export function showConnections(root, params, signal) {
     update(related, user && html('a', { class: 'button small', href: address('refusals', { user }) }, 'Refusals of this user'));
   };
   const form = filters(params, signal, () => { list.restart(); showRelated(); }, {
-    User: searchInput('user', 'Exact user'),
+    ...userInputs(params),
     Channel: searchInput('channel', 'Name or id'),
     Address: addressInput(),
     Node: searchInput('node', 'Node id', '[0-9a-fA-F]{16}'),

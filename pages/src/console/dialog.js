@@ -4,6 +4,8 @@ import { ApiError, describe, hasStatus } from './api.js';
 import { byId, html } from './dom.js';
 
 const TOAST_MS = 6000;
+/** A long text stays until it can have been read. */
+const TOAST_MS_PER_CHARACTER = 150;
 let toastTimer = 0;
 
 /** @param {Node | string} text */
@@ -11,7 +13,7 @@ export function toast(text) {
   const element = byId('toast');
   element.replaceChildren(text);
   clearTimeout(toastTimer);
-  toastTimer = setTimeout(() => element.replaceChildren(), TOAST_MS);
+  toastTimer = setTimeout(() => element.replaceChildren(), Math.max(TOAST_MS, element.textContent.length * TOAST_MS_PER_CHARACTER));
 }
 
 /**

@@ -85,6 +85,7 @@ export function filters(params, signal, onChange, controls) {
   const inputs = Object.values(controls);
   const status = notice();
   let timer = 0;
+  let isPressed = false;
   const check = () => {
     const invalid = Object.keys(controls).find((label) => !controls[label].validity.valid);
     status.show(invalid ? `The filter "${invalid}" is invalid. Correct or clear it to see the list.` : '');
@@ -104,7 +105,20 @@ export function filters(params, signal, onChange, controls) {
     timer = setTimeout(apply, TYPING_MS);
   };
   // Leaving a field applies it at once, so that no button acts on the previous filter.
-  const focusout = () => timer && apply();
+  const focusout = () => timer && !isPressed && apply();
+  // A new list could replace or move the button under the mouse, and its click would be lost. So the filter waits for that click.
+  const press = { capture: true, signal };
+  addEventListener('mousedown', ({ button }) => {
+    isPressed = button === 0;
+    if (isPressed) clearTimeout(timer);
+  }, press);
+  for (const name of ['mouseup', 'dragend', 'keydown']) {
+    addEventListener(name, () => {
+      if (isPressed && timer) input();
+      isPressed = false;
+    }, press);
+  }
+  addEventListener('click', () => timer && apply(), press);
   for (const control of inputs) {
     control.value = quoted(params.get(control.name) ?? '');
     // A select drops a value that it does not offer.
@@ -123,5 +137,11 @@ export function filters(params, signal, onChange, controls) {
 export function searchInput(name, placeholder, pattern) {
   return html('input', { type: 'search', name, placeholder, pattern: pattern && `\\s*(${pattern})?\\s*`, autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
 }
+
+/**
+ * The filters by user. A link to one user also gets a field for the exact name, so that it lists nobody else.
+ * @param {URLSearchParams} params
+ */
+export const userInputs = (params) => ({ ...params.get('user') && { User: searchInput('user', 'Exact user') }, Search: searchInput('search', 'Part of a user') });
 
 export const addressInput = () => searchInput('address', 'IP address', '(\\d+\\.){3}\\d+|.*:.*:.*');

@@ -9,8 +9,9 @@ const PAGE_SIZE = 1000;
  * @template T
  * @param {string} resource
  * @param {(row: T) => string} nameOf
+ * @param {(row: T) => string[]} textsOf What a search looks at.
  */
-export function nameSearch(resource, nameOf) {
+export function nameSearch(resource, nameOf, textsOf = (row) => [nameOf(row)]) {
   let pages = 1;
   return {
     /** The number of requests that the latest search took. A list waits that many times longer, so a search adds no requests over time. */
@@ -27,7 +28,7 @@ export function nameSearch(resource, nameOf) {
       for (let count = 1, after; ; count++) {
         /** @type {{ data: T[], next?: string | null }} */
         const page = await request(resource, { query: { limit: PAGE_SIZE, after }, signal });
-        const matches = page.data.filter((row) => nameOf(row).toLowerCase().includes(text.toLowerCase()));
+        const matches = page.data.filter((row) => textsOf(row).some((other) => other.toLowerCase().includes(text.toLowerCase())));
         found = [...found, ...matches].sort((a, b) => nameOf(a).length - nameOf(b).length || nameOf(a).localeCompare(nameOf(b))).slice(0, limit);
         if (!page.next) {
           pages = count;

@@ -5,14 +5,15 @@ import { confirmChange } from './dialog.js';
 import { html, update } from './dom.js';
 import { NONE, date, duration, exact, truncated } from './format.js';
 import { filters, liveList, searchInput } from './list.js';
-import { groupCard } from './queue_groups.js';
+import { pausedGroupCard } from './paused_groups.js';
+import { exists, groupCard } from './queue_groups.js';
 import { address, saveParams } from './route.js';
 import { Table } from './table.js';
 import { plural, stateButtons, taskButtons } from './task_actions.js';
 import { findTasks } from './task_requests.js';
 import { taskSearch } from './task_search.js';
 import { failure, fromNow, retention, runningTime, stateBadge, taskResult } from './task_state.js';
-import { badge, card, code, field, moment, userName, withId } from './widgets.js';
+import { badge, card, code, field, moment, notice, userName, withId } from './widgets.js';
 
 /** @import { Task } from './task_requests.js' */
 /** @typedef {keyof typeof STATES} State */
@@ -76,10 +77,14 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
   const tabs = states.map((state, index) => html('button', { type: 'button', class: state, click: () => select(state) }, STATES[state].label, ' ', counts[index]));
   const body = html('div');
   const kept = html('span');
+  const noGroup = notice('warn');
   let shown = new AbortController();
   let refresh = () => {};
+  let hasTasks = false;
+  /** A link to the tasks in one state leads past the charts and the groups. */
+  let isLinked = params.has('state');
 
-  const queue = { id, label, token, onChange() { refresh(); groups.refresh(); onChange(); } };
+  const queue = { id, label, token, onChange() { refresh(); groups.refresh(); paused.refresh(); onChange(); } };
   const selectedGroup = () => params.get('group') || undefined;
 
   /** @param {string} cursor */
@@ -121,8 +126,11 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
     });
   }
 
-  /** @param {State} state */
-  function show(state) {
+  /**
+   * @param {State} state
+   * @param {boolean} keepsLayout Whether the controls stay where they are, because the operator may be about to select one.
+   */
+  function show(state, keepsLayout = false) {
     shown.abort();
     shown = new AbortController();
     for (const [index, tab] of tabs.entries()) tab.ariaPressed = String(states[index] === state);
@@ -142,7 +150,7 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
         ? { title: 'Result', kind: 'wide', cell: (task) => taskResult(task, CHARACTERS_MAX) }
         : { title: 'Actions', kind: 'actions', cell: (task) => taskButtons(queue, { ...task, state }) },
     ]);
-    const all = html('div', { class: 'buttons', hidden: true }, ...isFinished ? [] : stateButtons(queue, state, group));
+    const all = html('div', { class: 'buttons', hidden: !keepsLayout || !hasTasks }, ...isFinished ? [] : stateButtons(queue, state, selectedGroup));
     /** @type {string | undefined} */
     let next;
     const list = liveList(table, AbortSignal.any([signal, shown.signal]), {
@@ -157,7 +165,11 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
           onError(error);
           throw error;
         });
-        all.hidden = response.data.length === 0;
+        hasTasks = response.data.length > 0;
+        all.hidden = !hasTasks;
+        // The rows are there by the next frame.
+        if (isLinked) window.requestAnimationFrame(reveal);
+        isLinked = false;
         next = response.next ?? undefined;
         return { data: response.data, isCut: next !== undefined };
       },
@@ -165,7 +177,9 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
     refresh = list.refresh;
     const meaning = (!isOrdered && UNORDERED_HINTS[state]) || STATES[state].hint;
     const hint = html('p', { class: 'hint' }, meaning, ' ', isFinished && kept, isSearch && ' Select Finished to repeat this search.');
-    body.replaceChildren(html('div', { class: `state-head ${state}` }, hint, all), list.element);
+    // The browser would scroll if the page became too short.
+    body.style.minHeight = keepsLayout ? `${Math.max(0, Math.min(body.offsetHeight, innerHeight - body.getBoundingClientRect().top))}px` : '';
+    body.replaceChildren(noGroup.element, html('div', { class: `state-head ${state}` }, hint, all), list.element);
   }
 
   /** @param {State} state */
@@ -175,7 +189,13 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
     show(state);
   }
 
-  const showSelected = () => show(states.find((state) => state === params.get('state')) ?? 'ready');
+  /** While the card has the focus, the style sheet keeps it in place. */
+  function reveal() {
+    element.scrollIntoView();
+    if (!element.contains(document.activeElement)) element.focus({ preventScroll: true });
+  }
+
+  const selectedState = () => states.find((state) => state === params.get('state')) ?? 'ready';
 
   /** @param {Partial<Record<import('./task_requests.js').State, number | null>>} source The queue, or the selected group. */
   function fillTiles(source = {}) {
@@ -187,34 +207,46 @@ export function taskCard(signal, channel, token, params, { onChange, onError }) 
   }
 
   let latest = channel;
+  const showPaused = () => paused.show(selectedGroup() ? 0 : latest.pausedGroups ?? 0);
   function onFilter() {
     fillTiles(selectedGroup() ? {} : latest);
-    showSelected();
+    noGroup.show('');
+    show(selectedState(), true);
+    showPaused();
     groups.refresh();
   }
 
   const groupInput = searchInput('group', 'Exact name', '[\\w\\-.@\\|=+~!:]+');
   const form = filters(params, signal, onFilter, { 'Only this group': groupInput });
+  /** @param {string} group */
+  function selectGroup(group) {
+    groupInput.value = group;
+    form.requestSubmit();
+  }
   const groups = groupCard(signal, queue, {
     selected: selectedGroup,
-    select(group) {
-      groupInput.value = group;
-      form.requestSubmit();
+    select: selectGroup,
+    onCounts(group) {
+      if (selectedGroup()) fillTiles(group);
+      noGroup.show(group && !exists(group) ? "No such group has unfinished tasks or is paused. The filter needs a group's whole name." : '');
     },
-    onCounts: (group) => selectedGroup() && fillTiles(group),
   });
-  showSelected();
+  const paused = pausedGroupCard(signal, queue, params, selectGroup);
+  show(selectedState());
   const tools = html('div', { class: 'tools' }, html('button', { type: 'button', class: 'small', click: add }, 'Add a task'));
+  const element = card('Tasks', tools, html('div', { class: 'states', role: 'group', 'aria-label': 'State' }, ...tabs),
+    html('div', { class: 'task-filters' }, form, taskSearch(label)), body);
+  element.classList.add('tasks');
+  element.tabIndex = -1;
   return {
-    groups: groups.element,
-    element: card('Tasks', tools, html('div', { class: 'states', role: 'group', 'aria-label': 'State' }, ...tabs),
-      html('div', { class: 'task-filters' }, form, taskSearch(label)), body),
+    cards: [groups.element, paused.element, element],
     /** @param {import('./channels.js').Channel} channel */
     showCounts(channel) {
       update(kept, retention(channel));
       // The server does not count the records of a queue.
       update(counts[states.indexOf('finished')], channel.queue?.keep ? `last ${duration(channel.queue.keep)}` : 'not kept');
       latest = channel;
+      showPaused();
       if (!selectedGroup()) fillTiles(channel);
     },
   };

@@ -3,7 +3,7 @@
 import { attentionCard } from './attention.js';
 import { html } from './dom.js';
 import { counted, exact } from './format.js';
-import { isFailing, isStalled, isUnattended, oldestReady, stoppedBadge, workers } from './queue_state.js';
+import { isFailing, isStalled, isUnattended, oldestReady, pausedGroupsBadge, stoppedBadge, workers } from './queue_state.js';
 import { address } from './route.js';
 import { badge, channelLink } from './widgets.js';
 
@@ -18,7 +18,7 @@ const urgency = (queue) => isUnattended(queue) || isStalled(queue) || isFailing(
 /** @param {Channel} queue */
 function problems(queue) {
   const href = address('channel', { id: queue.name ?? queue.id, state: 'dead' });
-  return html('span', { class: 'badges' }, stoppedBadge(queue), queue.dead ? html('a', { href }, badge(counted(queue.dead, 'dead letter'), 'bad')) : null);
+  return html('span', { class: 'badges' }, stoppedBadge(queue), pausedGroupsBadge(queue), queue.dead ? html('a', { href }, badge(counted(queue.dead, 'dead letter'), 'bad')) : null);
 }
 
 /** @param {AbortSignal} signal */
@@ -27,7 +27,7 @@ export const queueProblems = (signal) => attentionCard(signal, {
   noun: 'queue',
   query: { queues: 'true', limit: PAGE_SIZE },
   inspect: async (queues) => ({
-    found: queues.filter((queue) => urgency(queue) || queue.dead),
+    found: queues.filter((queue) => urgency(queue) || queue.dead || queue.pausedGroups),
     unknown: queues.filter(({ paused }) => typeof paused !== 'boolean').length,
   }),
   whyUnknown: 'the storage is unavailable',

@@ -38,6 +38,9 @@ export const isFailing = (queue) => (queue.failingFor ?? 0) > FAILING_MS;
 /** @param {Pick<Channel, 'paused' | 'pausedUntil'>} state Of a queue or a group. */
 export const pausedBadge = ({ paused, pausedUntil }) => paused && badge(pausedUntil ? `paused, ${duration(pausedUntil - Date.now())} left` : 'paused', 'warn');
 
+/** @param {Channel} queue */
+export const pausedGroupsBadge = ({ pausedGroups }) => pausedGroups ? badge(counted(pausedGroups, 'paused group'), 'warn') : null;
+
 /**
  * A badge with the reason why no task succeeds, if there is one.
  * @param {Channel} queue

@@ -4,7 +4,7 @@ import { request } from './api.js';
 import { html } from './dom.js';
 import { NONE, exact } from './format.js';
 import { filters, liveList, searchInput } from './list.js';
-import { oldestReady, stoppedBadge, workers } from './queue_state.js';
+import { oldestReady, pausedGroupsBadge, stoppedBadge, workers } from './queue_state.js';
 import { address } from './route.js';
 import { scheduleCard } from './schedules.js';
 import { requiresToken } from './session.js';
@@ -39,7 +39,7 @@ export function showQueues(root, params, signal) {
   const search = () => params.get('search') ?? '';
   /** @type {Table<Channel>} */
   const table = new Table('Queues', ({ id }) => id, [
-    { title: 'Queue', kind: 'wide', cell: (queue) => html('span', { class: 'badges' }, channelLink(queue.name ?? queue.id), stoppedBadge(queue)) },
+    { title: 'Queue', kind: 'wide', cell: (queue) => html('span', { class: 'badges' }, channelLink(queue.name ?? queue.id), stoppedBadge(queue), pausedGroupsBadge(queue)) },
     { title: 'Workers', cell: workers },
     countColumn('Ready', 'ready'),
     countColumn('Delayed', 'delayed'),

@@ -4,7 +4,7 @@ import { describe, request } from './api.js';
 import { toast } from './dialog.js';
 import { html } from './dom.js';
 import { clock, date, exact } from './format.js';
-import { addressInput, filters, liveList, searchInput } from './list.js';
+import { addressInput, filters, liveList, searchInput, userInputs } from './list.js';
 import { poll } from './poll.js';
 import { address } from './route.js';
 import { Table } from './table.js';
@@ -69,14 +69,14 @@ export function showRefusals(root, params, signal) {
     { title: 'From', cell: ({ address, node }) => html('span', {}, code(address), html('small', { class: 'nowrap' }, `on ${node.slice(0, 8)}`)) },
     { title: 'Count', kind: 'number', cell: ({ times }) => exact(times) },
   ]);
-  const wanted = () => Object.fromEntries(['user', 'channel', 'address', 'reason'].map((name) => [name, params.get(name) ?? '']));
+  const wanted = () => Object.fromEntries(['user', 'search', 'channel', 'address', 'reason'].map((name) => [name, params.get(name) ?? '']));
   const list = liveList(table, signal, {
     size: 100,
     load: ({ limit }, signal) => request('refusals', { query: { ...wanted(), limit }, signal }),
     empty: () => Object.values(wanted()).some(Boolean) ? 'No recent refusal matches these filters.' : 'Nothing was refused recently.',
   });
   const form = filters(params, signal, list.restart, {
-    User: searchInput('user', 'Exact user'),
+    ...userInputs(params),
     Channel: searchInput('channel', 'Name or id'),
     Address: addressInput(),
     Reason: searchInput('reason', 'Exact reason'),

@@ -65,7 +65,7 @@ async function findPage(after, signal) {
 }
 
 /**
- * @param {URLSearchParams} params The view's parameters, of which `schedule` is a part of a name to search for.
+ * @param {URLSearchParams} params The view's parameters, of which `schedule` is a part of a name or queue to search for.
  * @param {AbortSignal} signal
  */
 export function scheduleCard(params, signal) {
@@ -83,8 +83,8 @@ export function scheduleCard(params, signal) {
   /** @type {string | undefined} */
   let next;
   const text = () => params.get('schedule') ?? '';
-  const search = nameSearch('schedules', (/** @type {Schedule} */ { name }) => name);
-  const form = filters(params, signal, () => list.restart(), { 'Find a schedule': searchInput('schedule', 'Part of a name') });
+  const search = nameSearch('schedules', (/** @type {Schedule} */ { name }) => name, ({ name, queue }) => [name, queue]);
+  const form = filters(params, signal, () => list.restart(), { 'Find a schedule': searchInput('schedule', 'Part of a name or queue') });
   const list = liveList(table, signal, {
     size: PAGE_SIZE,
     interval: () => REFRESH_MS * (text() ? search.pages() : 1),

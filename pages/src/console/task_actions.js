@@ -4,11 +4,12 @@ import { path, request } from './api.js';
 import { confirmChange } from './dialog.js';
 import { html, update } from './dom.js';
 import { counted, exact } from './format.js';
-import { countTasks } from './task_requests.js';
+import { changeTasks, selectTasks } from './task_selection.js';
 import { code, definitions, rowButton, withId } from './widgets.js';
 
 /** @import { State } from './task_requests.js' */
 /** @typedef {keyof typeof ACTIONS} Action */
+/** @typedef {Awaited<ReturnType<typeof selectTasks>>} Selection */
 /**
  * @typedef {object} Queue
  * @property {string} id
@@ -17,10 +18,6 @@ import { code, definitions, rowButton, withId } from './widgets.js';
  * @property {() => void} onChange
  */
 
-/** A million tasks are cancelled in many steps. */
-const CHANGE_TIMEOUT_MS = 600000;
-/** @type {State[]} */
-const WAITING = ['ready', 'delayed', 'blocked'];
 const ACTIONS = {
   retry: { label: 'Retry', effect: 'Workers will get each task again, with no attempts used.', result: 'Retried' },
   discard: { label: 'Discard', effect: 'A discarded task is deleted and cannot be restored.', result: 'Discarded' },
@@ -52,47 +49,50 @@ function runButton({ id, token, onChange }, cursor) {
 }
 
 /**
- * @param {Queue} queue
- * @param {Action} action
- * @param {string} cursor A task, or `all`.
- * @param {{ state?: string, group?: string, asOf?: string }} selection Limits `all`.
+ * Says why a bulk action has affected fewer tasks than were counted.
+ * @param {Selection} selection
+ * @param {{ state?: State, group?: string }} filters
  */
-async function change({ id, token, onChange }, action, cursor, selection = {}) {
-  const resource = path('channels', id, action === 'cancel' ? 'tasks' : 'dead', cursor, action);
-  /** @type {{ data: { count: number } }} */
-  const { data } = await request(resource, { method: 'POST', query: { token, ...selection }, timeout: CHANGE_TIMEOUT_MS });
-  onChange();
-  return `${ACTIONS[action].result} ${counted(data.count, 'task')}.`;
+function whyFewer({ isRemembered }, { state, group }) {
+  if (isRemembered) return `The others were no longer ${state === 'dead' ? 'dead letters' : state}.`;
+  const ofUser = group ? ', or belong to the user of this name and have no group' : '';
+  if (!state) return `The others have started or ended since the count${ofUser}.`;
+  return `The others have moved since the count${ofUser}.${state === 'dead' ? '' : ' Pause the queue, and repeat this.'}`;
 }
 
 /**
- * Asks before a change of many tasks. The server applies it only to the tasks that the dialog has counted. Where it cannot, the operator
- * must agree to that.
+ * Asks before a change of many tasks. It applies only to the tasks that the dialog has counted. Where the server cannot ensure that, the
+ * operator must agree.
  * @param {Queue} queue
  * @param {Action} action
- * @param {{ state?: State, group?: string }} selection Without a state, it is all waiting tasks of the group.
+ * @param {{ state?: State, group?: string }} filters Without a state, it is all waiting tasks of the group.
  * @param {{ title: Node | string, effect: string }} texts
  */
-function askToChangeAll(queue, action, { state, group }, { title, effect }) {
-  const [count, consent] = [html('span', {}, 'counting…'), html('div')];
-  /** @type {string | undefined} */
-  let asOf;
+function askToChangeAll(queue, action, filters, { title, effect }) {
+  const { group } = filters;
+  const [count, scope, consent] = [html('span', {}, 'counting…'), html('span'), html('div')];
+  /** @type {Selection} */
+  let selection;
   confirmChange({
     title,
-    content: [html('dl', { class: 'facts' }, ...definitions({ Queue: code(queue.label), Group: group ? code(group) : 'all groups', Tasks: count })), html('p', {}, effect, group && ' Tasks that the user of this name has added without a group are counted here, but stay.'), consent],
+    content: [html('dl', { class: 'facts' }, ...definitions({ Queue: code(queue.label), Group: group ? code(group) : 'all groups', Tasks: count })), html('p', {}, effect, scope), consent],
     async prepare() {
-      const counts = await countTasks(queue, group);
-      const numbers = (state ? [state] : WAITING).map((state) => counts[state] ?? NaN);
-      const total = numbers.reduce((sum, number) => sum + number);
-      update(count, Number.isNaN(total) ? 'unknown' : exact(total));
-      asOf = counts.asOf ?? undefined;
-      update(consent, ...asOf ? [html('p', { class: 'hint' }, 'Tasks that arrive after this count are not affected.')] : [
+      selection = await selectTasks(queue, action, filters);
+      const { total, leased, isLimited, isRemembered } = selection;
+      update(count, Number.isNaN(total) ? 'unknown' : exact(total), leased > 0 && `, and ${exact(leased)} leased`);
+      update(scope, leased > 0 && ' A leased task stays, unless it waits again when you confirm.',
+        group && !isRemembered && ' Tasks that the user of this name has added without a group are counted here, but stay.');
+      update(consent, ...isLimited ? [html('p', { class: 'hint' }, 'Tasks that arrive after this count are not affected.')] : [
         html('p', { class: 'notice warn' }, 'The server cannot limit this change to counted tasks yet, because it is still counting those of an older release.'),
         html('label', { class: 'check' }, html('input', { type: 'checkbox', required: true }), 'Include tasks that are not counted here'),
       ]);
     },
     action: `${ACTIONS[action].label} these tasks`,
-    run: () => change(queue, action, 'all', { state: action === 'cancel' ? state : undefined, group, asOf }),
+    async run() {
+      const [{ result }, { total }] = [ACTIONS[action], selection];
+      const changed = await selection.change().finally(queue.onChange);
+      return changed < total ? `${result} ${exact(changed)} of ${counted(total, 'task')}. ${whyFewer(selection, filters)}` : `${result} ${counted(changed, 'task')}.`;
+    },
   });
 }
 
@@ -103,13 +103,15 @@ const actionsIn = (state) => state === 'dead' ? ['retry', 'discard'] : ['cancel'
  * The buttons that change all tasks in a state.
  * @param {Queue} queue
  * @param {State} state
- * @param {string} [group]
+ * @param {() => string | undefined} selectedGroup The click itself can apply a group that was just typed.
  */
-export function stateButtons(queue, state, group) {
+export function stateButtons(queue, state, selectedGroup) {
   return actionsIn(state).map((action) => {
     const { label, effect } = ACTIONS[action];
-    const subject = plural(state, group);
-    return rowButton(`${label} all`, subject, () => askToChangeAll(queue, action, { state, group }, { title: `${label} all ${subject}?`, effect }));
+    return rowButton(`${label} all`, plural(state, selectedGroup()), () => {
+      const group = selectedGroup();
+      askToChangeAll(queue, action, { state, group }, { title: `${label} all ${plural(state, group)}?`, effect });
+    });
   });
 }
 
@@ -118,7 +120,7 @@ export function stateButtons(queue, state, group) {
  * @param {string} group
  */
 export function cancelGroupButton(queue, group) {
-  const effect = 'Its ready, delayed and blocked tasks are deleted and cannot be restored. Leased tasks and dead letters stay.';
+  const effect = 'Its ready, delayed and blocked tasks are deleted and cannot be restored. Dead letters stay.';
   return rowButton('Cancel', `group ${group}`, () => askToChangeAll(queue, 'cancel', { group }, { title: withId('Cancel group ', group, '?'), effect }));
 }
 
@@ -133,7 +135,11 @@ export function taskButtons(queue, { state, cursor, due }) {
       title: withId(`${label} task `, cursor, '?'),
       content: [html('p', {}, effect)],
       action: `${label} this task`,
-      run: () => change(queue, action, cursor),
+      async run() {
+        const changed = await changeTasks(queue, action, cursor);
+        queue.onChange();
+        return `${ACTIONS[action].result} ${counted(changed, 'task')}.`;
+      },
     }));
   });
   return html('div', { class: 'buttons' }, Boolean(due) && runButton(queue, cursor), ...buttons);

@@ -30,6 +30,8 @@ import { path, request, requestText } from './api.js';
 /** @typedef {'ready' | 'delayed' | 'blocked' | 'leased' | 'dead'} State The state of a task that has not finished. */
 /** @typedef {Record<State, number> & { group: string, tasks: number, bytes: number, full: boolean, paused: boolean, pausedUntil: number | null }} Group */
 
+/** The largest page of `GET /groups`. */
+export const GROUPS_MAX = 100;
 /** A JSON string, with its colon if it is a key, or a character that delimits values. */
 const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*":?|[{}[\],]/g;
 
@@ -90,9 +92,9 @@ export async function findTasks(id, state, query, signal) {
 /**
  * Returns the largest groups, the paused ones, or only the one in `query.group`.
  * @param {import('./task_actions.js').Queue} queue
- * @param {{ group?: string, limit?: number, paused?: 'true' }} query
+ * @param {{ group?: string, limit?: number, paused?: 'true', after?: string }} query
  * @param {AbortSignal} [signal]
- * @returns {Promise<{ groups: Group[], complete: boolean, asOf: string }>}
+ * @returns {Promise<{ groups: Group[], complete: boolean, asOf: string, next?: string | null }>}
  */
 export async function readGroups({ id, token }, query, signal) {
   return (await request(path('channels', id, 'groups'), { query: { ...query, token }, signal })).data;

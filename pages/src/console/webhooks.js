@@ -3,7 +3,7 @@
 import { hasStatus, path, request } from './api.js';
 import { attentionCard } from './attention.js';
 import { html } from './dom.js';
-import { NONE, clock, exact } from './format.js';
+import { NONE, clock, counted, exact } from './format.js';
 import { liveList } from './list.js';
 import { canRead, channelTokens } from './session.js';
 import { Table } from './table.js';
@@ -33,11 +33,25 @@ function lastError({ hook }) {
   return html('span', {}, html('bdi', {}, hook.lastError), hook.nextAttempt !== null && html('small', {}, `Next attempt at ${clock(hook.nextAttempt)}`));
 }
 
+/** @param {Row} row In a queue, `lag` counts only the ready tasks, but those of a failing endpoint are mostly delayed. */
+function backlog({ channel, hook }) {
+  if (!hook) return null;
+  if (!channel.queue) return hook.lag;
+  const { ready, delayed, blocked, leased, dead } = channel;
+  return [ready, delayed, blocked, leased, dead].reduce((sum, count) => typeof sum === 'number' && typeof count === 'number' ? sum + count : null, 0);
+}
+
+/** @param {Row} row */
+function undelivered(row) {
+  const { hook, channel: { dead } } = row;
+  return html('span', {}, exact(backlog(row)), hook && dead ? html('small', {}, `with ${counted(dead, 'dead letter')}`) : null);
+}
+
 /** @type {import('./table.js').Column<Row>[]} */
 const COLUMNS = [
   { title: 'Endpoint', kind: 'wide', cell: ({ hook }) => hook ? code(hook.url) : html('span', { class: 'hint' }, 'Open the channel and paste its token.') },
   { title: 'State', cell: ({ hook }) => hook ? badge(hook.state, TONES[hook.state]) : NONE },
-  { title: 'Undelivered', kind: 'number', cell: ({ hook }) => typeof hook?.lag === 'number' ? exact(hook.lag) : NONE },
+  { title: 'Undelivered', kind: 'number', cell: undelivered },
   { title: 'Last error', kind: 'wide', cell: lastError },
 ];
 
@@ -81,7 +95,7 @@ export const webhookProblems = (signal) => attentionCard(signal, {
     return { found, unknown: found.length && rows.filter(({ hook }) => !hook).length };
   },
   whyUnknown: "reading such a channel's webhooks needs its own token",
-  order: (a, b) => (b.hook?.lag ?? 0) - (a.hook?.lag ?? 0),
+  order: (a, b) => (backlog(b) ?? 0) - (backlog(a) ?? 0),
   key,
   columns: WITH_CHANNEL,
 });
@@ -99,7 +113,8 @@ export function channelWebhooks(signal, channel) {
       // The routes of webhooks exist only with WRS_HOOKS, and a request for a missing route would appear among the refusals.
       /** @type {{ data: Channel[] }} */
       const { data } = await request('channels', { query: { search: channel.id, hooks: 'true' }, signal });
-      return { data: data.some(({ id }) => id === channel.id) ? await rowsOf(channel, signal) : [] };
+      const current = data.find(({ id }) => id === channel.id);
+      return { data: current ? await rowsOf(current, signal) : [] };
     },
   });
   return card('Webhooks', list.element);
