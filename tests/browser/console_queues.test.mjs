@@ -17,6 +17,7 @@ const NAMESPACES = {
   jobs: { pattern: 'work-queue', queue: { attempts: 1, concurrency: 20, rate: '600/1m' } },
   kept: { pattern: 'work-queue', queue: { keep: '2d' } },
   fair: { pattern: 'work-queue', queue: { ordered: false, groupSize: 1000 } },
+  small: { pattern: 'work-queue', queue: { bytes: '1MiB', groupSize: 1000 } },
   tenants: { pattern: 'work-queue', queue: { groupSize: 4 } },
 };
 const SCHEDULES = { leap: { queue: 'jobs:reports', cron: '0 3 29 2 *', timezone: 'Europe/Berlin', data: { report: MARKUP } } };
@@ -470,6 +471,37 @@ describe('work queues in the console', { skip: withoutChromium || (SETUP === 're
 
   const addToGroups = (queue, groups, data = 'task') => manage(node, 'POST', '/messages', JSON.stringify({ messages: groups.map((group) => ({ channels: [queue], data, group })) }));
   const numbered = (count) => Array.from({ length: count }, (_, index) => `g-${String(index).padStart(3, '0')}`);
+
+  test('all paused groups are listed apart from the others, and found by a part of their name', async (t) => {
+    const [queue, names] = ['jobs:paused', numbered(151)];
+    await addToGroups(queue, ['running', 'g-150']);
+    await Promise.all(names.map((group) => manage(node, 'POST', `/channels/${queue}/pause?group=${group}`)));
+    const { page, cells, change, showsOnlyText } = await openConsole(t, `channel?id=${queue}`);
+    t.after(() => relay.deleteChannel(queue));
+    const card = page.getByRole('region', { name: 'Paused groups' });
+    await card.getByText('Workers get no tasks of 151 groups.').waitFor();
+    for (const start of [0, 10]) {
+      if (start > 0) await card.getByRole('button', { name: 'Next' }).click();
+      await soon(() => cells('Paused groups', 'Group'), names.slice(start, start + 10));
+    }
+    await page.getByLabel('Find a paused group').fill('G-15');
+    await soon(() => cells('Paused groups', 'Group'), ['g-150']);
+    await showsOnlyText();
+    await page.getByLabel('Find a paused group').fill('149');
+    await change('Resume group g-149', 'Resume');
+    await card.getByText('No paused group matches this search.').waitFor();
+    await card.getByText('Workers get no tasks of 150 groups.').waitFor();
+  });
+
+  test('a group that is full by bytes comes before 200 groups with more tasks', async (t) => {
+    const queue = 'small:uploads';
+    await addToGroups(queue, numbered(200).flatMap((group) => [group, group]));
+    await addToGroups(queue, ['videos'], 'x'.repeat(600000));
+    const { cells } = await openConsole(t, `channel?id=${queue}`);
+    t.after(() => relay.deleteChannel(queue));
+    assert.equal((await manage(node, 'GET', `/channels/${queue}/groups?group=videos`)).groups[0].full, true);
+    await soon(async () => [(await cells('Groups', 'Group'))[0], await cells('Groups', 'Status')], ['videos', ['full', '–', '–', '–', '–']]);
+  });
 
   test('the tasks stay in place while groups load, a typed group loses no click, and a part of a name is no group', async (t) => {
     const queue = 'tenants:layout';

@@ -122,9 +122,11 @@ fn group_filter(given: &Given) -> Result<Option<String>, Problem> {
 
 fn read_group_query(given: &Given) -> Result<GroupQuery, Problem> {
     let limit = count(given, &opt::GROUP_LIMIT)?.unwrap_or(GROUP_LIMIT_DEFAULT);
+    let after = given.get(&opt::AFTER).string()?;
     match (given.get(&opt::ONE_GROUP).string()?, given.get(&opt::PAUSED_GROUPS).is_on()?) {
+        (_, false) if after.is_some() => Err(malformed("The parameter \"after\" needs paused=true.").public()),
         (None, false) => Ok(GroupQuery::Largest(limit)),
-        (None, true) => Ok(GroupQuery::Paused(limit)),
+        (None, true) => Ok(GroupQuery::PausedAfter { after, limit }),
         (Some(group), false) => Ok(GroupQuery::Named(group)),
         (Some(_), true) => Err(malformed("Use either \"group\" or \"paused\", but not both.".to_owned()).public()),
     }

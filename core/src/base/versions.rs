@@ -6,6 +6,8 @@
 pub(crate) const FORMAT_9_SINCE: u8 = 15;
 /// The lists of connections and refusals can be searched by a part of a user's name (`RowFilter::search`).
 pub(crate) const USER_SEARCH_SINCE: u8 = 15;
+/// The paused groups of a queue can be listed in pages (`GroupQuery::PausedAfter`).
+pub(crate) const GROUP_PAGES_SINCE: u8 = 15;
 /// An idle channel that does not expire leaves the quota of its creator (`Properties::has_left_quota`).
 pub(crate) const LEAVING_QUOTA_SINCE: u8 = 15;
 /// A conversion can end with the channel still in memory (`Channel::unsealed` and `Properties::is_postponed`).

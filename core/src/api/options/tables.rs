@@ -192,7 +192,8 @@ pub(crate) const PAUSE: Table = Table {
 };
 pub(crate) const RESUME: Table = Table { parts: &[(Either, &[opt::GROUP_FILTER]), API_TOKEN], ..RESET };
 pub(crate) const GROUP_LIST: Table =
-    Table::of(&[(Query, &[opt::ONE_GROUP, opt::GROUP_LIMIT, opt::PAUSED_GROUPS])]).hinting(&[("name", Use("group"))]);
+    Table::of(&[(Query, &[opt::ONE_GROUP, opt::GROUP_LIMIT, opt::PAUSED_GROUPS, opt::AFTER])])
+        .hinting(&[("name", Use("group"))]);
 pub(crate) const ONE_TASK: Table = Table::of(&[(Query, &[opt::FINISHED])]).hinting(&[("state", Use("finished"))]);
 pub(crate) const TASK_LIST: Table = Table {
     hints: &[("status", Use("state")), ("finished", Say("Use state=finished."))],

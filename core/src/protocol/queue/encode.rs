@@ -213,10 +213,26 @@ fn group(group: &GroupInfo) -> Value {
     })
 }
 
-pub(super) fn groups(list: &GroupList) -> Response {
+const GROUPS_LISTED: &str = "Success: the groups.";
+
+fn group_list(list: &GroupList) -> Value {
     let groups = Value::from_iter(list.groups.iter().map(group));
-    let data = json!({"groups": groups, "complete": list.is_complete, "asOf": as_of_text(list.as_of)});
-    Response::data("Success: the groups.", &data)
+    json!({"groups": groups, "complete": list.is_complete, "asOf": as_of_text(list.as_of)})
+}
+
+pub(super) fn groups(list: &GroupList) -> Response {
+    Response::data(GROUPS_LISTED, &group_list(list))
+}
+
+/// Encodes a page of up to `limit` paused groups, the largest first.
+pub(super) fn paused_groups(mut list: GroupList, limit: u32) -> Response {
+    let next = list.groups.last().filter(|_| list.groups.len() >= limit as usize).map(|last| last.name.clone());
+    list.groups.sort_by_key(|group| std::cmp::Reverse(group.tasks()));
+    let mut data = group_list(&list);
+    if let Value::Object(fields) = &mut data {
+        fields.insert("next".to_owned(), next.into());
+    }
+    Response::data(GROUPS_LISTED, &data)
 }
 
 /// The user and the event name that a task was added with.

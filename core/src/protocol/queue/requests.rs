@@ -17,6 +17,7 @@ use crate::api::queue::{Pause, QueueAction, QueueCall, QueueRequest, as_of_text,
 use crate::api::{Response, Warnings, is_guarded, task_results};
 use crate::auth::grant::Intent;
 use crate::base::id::{ChannelId, ConnId};
+use crate::base::versions::GROUP_PAGES_SINCE;
 use crate::broker::Broker;
 use crate::broker::bus::interface::Key;
 use crate::model::name::ChannelRef;
@@ -25,7 +26,7 @@ use crate::protocol::adapter::NodeEvent;
 use crate::protocol::first_use;
 use crate::protocol::io::Io;
 use crate::protocol::parked::ParkedRequests;
-use crate::protocol::request::{HttpRequest, authenticate, is_queue, require_api_token};
+use crate::protocol::request::{HttpRequest, authenticate, is_queue, needs_upgrade, require_api_token};
 use crate::telemetry::event::Event;
 use crate::telemetry::metrics::Counter;
 use crate::users::{Access, Principal};
@@ -53,6 +54,8 @@ enum Purpose {
         /// How many requests to the store it has made.
         steps: u32,
     },
+    /// Lists a page of this many paused groups.
+    PausedGroups(u32),
     /// Reads a task, and then possibly cancels it. With an `owner`, the task must be that user's.
     Task {
         owner: Option<Arc<str>>,
@@ -193,6 +196,18 @@ fn paused(Pause { group, duration_ms }: Pause, described: StorageResponse) -> Re
     Ok(Response::data(message, &data))
 }
 
+/// An older node can list only the first page of the paused groups.
+fn for_all_nodes(broker: &Broker, wanted: QueueRequest) -> Result<QueueRequest, Problem> {
+    match wanted {
+        QueueRequest::ListGroups(GroupQuery::PausedAfter { after, limit })
+            if !broker.members().all_support(GROUP_PAGES_SINCE) =>
+        {
+            after.is_none().then_some(QueueRequest::ListGroups(GroupQuery::Paused(limit))).ok_or_else(needs_upgrade)
+        }
+        wanted => Ok(wanted),
+    }
+}
+
 /// Asks for one dead letter that a bulk retry or discard has not processed yet.
 fn first_unswept() -> StorageRequest {
     StorageRequest::ListTasks { list: TaskList::Unswept, group: None, after: None, limit: 1 }
@@ -227,6 +242,9 @@ fn plan(io: &Io, queue: ChannelId, wanted: QueueRequest, owner: Option<Arc<str>>
         QueueRequest::ListTasks { list, group, after, limit } => list_tasks(list, group, after, limit),
         QueueRequest::GetTask { task, finds_record } => {
             (Purpose::Task { owner, cancels: false }, StorageRequest::GetTask { task, finds_record })
+        }
+        QueueRequest::ListGroups(query @ GroupQuery::PausedAfter { limit, .. }) => {
+            (Purpose::PausedGroups(limit), StorageRequest::Groups(query))
         }
         QueueRequest::ListGroups(query) => (Purpose::Single(""), StorageRequest::Groups(query)),
         QueueRequest::Pause(pause) => {
@@ -286,7 +304,7 @@ impl Requests {
             }
         };
         let mut warnings = Warnings::default();
-        let wanted = action.read(request.query(), request.body, &mut warnings)?;
+        let wanted = for_all_nodes(io.broker, action.read(request.query(), request.body, &mut warnings)?)?;
         wanted.group().map_or(Ok(()), |group| check_selected_group(io.broker, action, group))?;
         if matches!(&wanted, QueueRequest::Lease { acks: Some(acks), .. } if !acks.is_empty()) {
             check_ack_rule(io, request, &principal, &channel)?;
@@ -384,6 +402,7 @@ impl Requests {
             (Purpose::Sweep(_), StorageResponse::Failed(StorageError::Unavailable)) => Err(not_confirmed()),
             (Purpose::ReadPause(pause), response) => paused(pause, response),
             (_, StorageResponse::Failed(error)) => Err(Problem::storage(error)),
+            (Purpose::PausedGroups(limit), StorageResponse::Groups(list)) => Ok(encode::paused_groups(list, limit)),
             (_, StorageResponse::Groups(list)) => Ok(encode::groups(&list)),
             (Purpose::Pause(pause), StorageResponse::Written(_)) => {
                 let group = pause.group.clone().map(GroupQuery::Named);

@@ -350,6 +350,17 @@ fn paused_groups_are_listed_even_without_tasks() {
     let listed = jobs.ok("GET", "/groups?paused=true", "")["data"]["groups"].take();
     assert_eq!(texts(listed.as_array().unwrap(), "group"), ["small", "empty"]);
     assert_eq!(jobs.ok("GET", "", "")["data"]["pausedGroups"], 2);
+
+    let (mut paged, mut after) = (Vec::new(), String::new());
+    for is_last in [false, false, true] {
+        let page = jobs.ok("GET", &format!("/groups?paused=true&limit=1{after}"), "")["data"].take();
+        paged.extend(page["groups"].as_array().unwrap().iter().map(|group| group["group"].to_string()));
+        assert_eq!(page["next"].is_null(), is_last);
+        after = format!("&after={}", page["next"].as_str().unwrap_or_default());
+    }
+    paged.sort();
+    assert_eq!(paged, ["\"empty\"", "\"small\""]);
+    assert!(jobs.error("GET", "/groups?after=small").starts_with("400"));
 }
 
 #[test]
