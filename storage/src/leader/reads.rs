@@ -20,10 +20,6 @@ pub(super) struct Read {
 pub(super) enum Query {
     Page(Wanted),
     EarlierPage(Wanted),
-    DeadLetters {
-        after: Option<Cursor>,
-        limit: u32,
-    },
     Describe,
     Tasks {
         selection: Selection,

@@ -122,9 +122,6 @@ impl Leader {
             Request::Read { ticket, channel, wanted } => read(ticket, channel, Query::Page(wanted)),
             Request::ReadEarlierLog { ticket, channel, wanted } => read(ticket, channel, Query::EarlierPage(wanted)),
             Request::Unfollow { ticket, channel } => read(ticket, channel, Query::Unfollow),
-            Request::ListDead { ticket, channel, after, limit } => {
-                read(ticket, channel, Query::DeadLetters { after, limit })
-            }
             Request::FollowAll { ticket } => {
                 self.followers.set_follows_all(from, true);
                 self.responses.send(from, Response::FollowsAll { ticket });
@@ -274,10 +271,6 @@ impl Leader {
                     self.followers.follow(shard, channel, ticket);
                 }
                 Response::Page { ticket, page }
-            }
-            Query::DeadLetters { after, limit } => {
-                let (letters, more) = machine.dead_letters(map, channel, after, limit)?;
-                Response::DeadLetters { ticket, letters, more }
             }
             Query::Describe => Response::Described { ticket, description: machine.describe(map, channel)? },
             Query::Sizes(channels) => {

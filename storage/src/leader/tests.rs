@@ -168,7 +168,7 @@ fn reads_wait_for_a_round_that_started_after_them() {
     node.leader.on_request(B, Request::Describe { ticket: 1, channel: CHANNEL });
     node.leader.on_request(B, Request::ListOffsets { ticket: 2, channel: CHANNEL });
     let first = node.leader.read_request().unwrap();
-    node.leader.on_request(A, Request::ListDead { ticket: 2, channel: CHANNEL, after: None, limit: 1 });
+    node.leader.on_request(A, Request::FindUnreported { ticket: 2, after: None });
     assert_eq!((served(&mut node), node.leader.read_request(), node.leader.deadline()), (0, None, None));
     node.leader.on_read_index(first);
     assert_eq!(served(&mut node), 3);

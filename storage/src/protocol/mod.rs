@@ -48,8 +48,7 @@ pub use offerer::{CLOCK_STEP_MAX_MS, Offerer};
 pub use page_limit::{PAGE_BYTES, PAGE_MESSAGES, PAGE_SCALE_MAX, PageLimit};
 pub use request::{CancelKey, Cancelled, Nack, Operation, Pauses, Request, Start, Wanted, Write};
 pub use response::{
-    ActivityDetails, Batch, DeadLetter, Description, Page, Refusal, Response, Resume, Size, Task, TaskDetails, Waiting,
-    Written,
+    ActivityDetails, Batch, Description, Page, Refusal, Response, Resume, Size, Task, TaskDetails, Waiting, Written,
 };
 pub use schedules::{
     Deferral, SCHEDULES_MAX, ScheduleChange, ScheduleDefinition, SchedulePosition, ScheduleQuery, StoredSchedule,

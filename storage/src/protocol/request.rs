@@ -46,13 +46,6 @@ pub enum Request {
         ticket: u64,
         channel: ChannelKey,
     },
-    /// `Response::DeadLetters` follows, in the order of their cursors.
-    ListDead {
-        ticket: u64,
-        channel: ChannelKey,
-        after: Option<Cursor>,
-        limit: u32,
-    },
     /// `Response::Described` follows.
     Describe {
         ticket: u64,

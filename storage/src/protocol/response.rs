@@ -6,9 +6,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AsOf, Blob, Cancellation, ChannelKey, Cursor, DeadReason, Execution, Failure, GroupList, LastRun, Lease,
-    ListPosition, Offered, Overdue, Placement, Publisher, QueueActivity, QueueCounts, QueueStats, RunState,
-    SchedulePosition, StoredSchedule, StoredTerms, TaskInfo,
+    AsOf, Blob, Cancellation, ChannelKey, Cursor, Execution, Failure, GroupList, LastRun, Lease, ListPosition, Offered,
+    Overdue, Placement, Publisher, QueueActivity, QueueCounts, QueueStats, RunState, SchedulePosition, StoredSchedule,
+    StoredTerms, TaskInfo,
 };
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -35,11 +35,8 @@ pub enum Response {
         ticket: u64,
         tasks: Vec<Task>,
     },
-    DeadLetters {
-        ticket: u64,
-        letters: Vec<DeadLetter>,
-        more: bool,
-    },
+    /// It keeps the positions of the later variants.
+    Retired,
     Described {
         ticket: u64,
         description: Description,
@@ -378,7 +375,7 @@ impl Response {
             Response::Page { page, .. } => page.batches.iter().map(|batch| batch.frames.0.len()).sum(),
             Response::Live { batch, .. } | Response::Appended { batch, .. } => batch.frames.0.len(),
             Response::Tasks { tasks, .. } => tasks.iter().map(|task| task.frame.0.len()).sum(),
-            Response::DeadLetters { letters, .. } => letters.iter().map(|letter| letter.frame.0.len()).sum(),
+            Response::Retired => 0,
             Response::GroupedTasks { tasks, .. } | Response::Acked { tasks, .. } => {
                 tasks.iter().map(|(task, _)| task.frame.0.len()).sum()
             }
@@ -572,16 +569,6 @@ impl Task {
     pub fn with_groups(tasks: Vec<(Task, Option<String>)>) -> Vec<Task> {
         tasks.into_iter().map(|(task, group)| Task { group, ..task }).collect()
     }
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct DeadLetter {
-    pub cursor: Cursor,
-    pub attempts: u32,
-    pub reason: DeadReason,
-    /// Milliseconds since 1970.
-    pub time: u64,
-    pub frame: Blob,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

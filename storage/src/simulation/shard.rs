@@ -366,7 +366,14 @@ impl Shard {
         if !self.has_listed_dead && !self.pending.values().any(|pending| matches!(pending, Pending::Other)) {
             let is_empty = self.counts.is_some_and(|counts| counts.ready + counts.delayed + counts.leased == 0);
             self.request(Pending::Other, |ticket| match is_empty {
-                true => Request::ListDead { ticket, channel: QUEUE, after: None, limit: 1_000 },
+                true => Request::ListTasks {
+                    ticket,
+                    channel: QUEUE,
+                    list: crate::protocol::TaskList::Dead,
+                    group: None,
+                    after: None,
+                    limit: 1_000,
+                },
                 false => Request::Describe { ticket, channel: QUEUE },
             });
         }
@@ -443,11 +450,11 @@ impl Shard {
             Response::Described { ticket, description } => {
                 self.counts = self.pending.remove(&ticket).map(|_| description.counts);
             }
-            Response::DeadLetters { ticket, letters, more } => {
-                for letter in &letters {
+            Response::Listed { ticket, tasks, next } => {
+                for letter in &tasks {
                     checker.on_dead_letter(letter.attempts, &letter.frame.0);
                 }
-                self.has_listed_dead = self.pending.remove(&ticket).is_some() && !more;
+                self.has_listed_dead = self.pending.remove(&ticket).is_some() && next.is_none();
             }
             other => panic!("{other:?} was not requested"),
         }

@@ -1,4 +1,4 @@
-//! Lists, retries and discards the dead letters of a work queue: the tasks that have failed for good.
+//! Retries and discards the dead letters of a work queue: the tasks that have failed for good.
 //!
 //! Retrying or discarding all of them starts a new *epoch*, which empties the list at once. A *sweep* then moves or deletes the
 //! rows of the old epoch in bounded steps. Until it reaches a retried task, that task counts as delayed.
@@ -6,17 +6,15 @@
 use serde::{Deserialize, Serialize};
 
 use super::groups::Joining;
-use super::rows::{End, Position, StartTerms, TaskState, read_body, state_key};
-use crate::machine::clock::Moment;
+use super::rows::{End, Position, StartTerms, TaskState, state_key};
 use crate::machine::features::Feature;
 use crate::machine::header::Queue;
-use crate::machine::keys::{self, Key, Table};
-use crate::machine::map::{Map, Result};
-use crate::machine::page::page_bytes;
+use crate::machine::keys::{self, Table};
+use crate::machine::map::Result;
 use crate::machine::rows;
 use crate::machine::sessions::Outcome;
-use crate::machine::update::{Update, effort, step_rows};
-use crate::protocol::{ChannelKey, Cursor, DeadLetter, Refusal, Written};
+use crate::machine::update::{Update, effort};
+use crate::protocol::{Cursor, Refusal, Written};
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::machine) enum Sweep {
@@ -109,30 +107,4 @@ impl Queue {
         }
         Ok(())
     }
-}
-
-/// Returns the dead letters after an offset, and whether there are more.
-pub(in crate::machine) fn list_dead(
-    map: &dyn Map,
-    channel: ChannelKey,
-    queue: &Queue,
-    now: Moment,
-    after: u64,
-    limit: u32,
-) -> Result<(Vec<DeadLetter>, bool)> {
-    let limit = step_rows().min(limit as usize);
-    let index = Key::table(channel, Table::Dead).with(queue.dead_epoch);
-    let range = index.clone().with(after.saturating_add(1))..index.all().end;
-    let (mut letters, mut bytes) = (Vec::new(), 0);
-    for (key, offset) in rows::first(map, &range, limit + 1)? {
-        let (body, frame) = read_body(map, channel, offset)?;
-        bytes += frame.0.len();
-        if letters.len() == limit || (bytes > page_bytes() && !letters.is_empty()) {
-            return Ok((letters, true));
-        }
-        let TaskState { attempts, position, .. } = rows::require(map, &state_key(channel, offset))?;
-        let Position::Dead { reason, .. } = position else { return Err(rows::damaged(&key, "is not a dead letter")) };
-        letters.push(DeadLetter { cursor: now.cursor(channel, offset), attempts, reason, time: body.time, frame });
-    }
-    Ok((letters, false))
 }

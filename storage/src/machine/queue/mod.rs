@@ -25,7 +25,7 @@ mod unordered;
 mod waiting;
 
 pub(super) use census::CensusCache;
-pub(super) use dead::{Sweep, list_dead};
+pub(super) use dead::Sweep;
 pub(super) use errors::ErrorRoom;
 pub(crate) use listing::Selection;
 pub(super) use listing::TaskReader;

@@ -12,8 +12,7 @@ use crate::machine::header::{Content, Queue};
 use crate::machine::map::{Map, Result};
 use crate::machine::queue::{self, Selection, TaskReader};
 use crate::protocol::{
-    ChannelKey, Cursor, DeadLetter, Lease, ListPosition, QueueActivity, QueueStats, Refusal, Task, TaskInfo, TaskList,
-    TaskResult,
+    ChannelKey, Cursor, Lease, ListPosition, QueueActivity, QueueStats, Refusal, Task, TaskInfo, TaskList, TaskResult,
 };
 
 /// What the leader needs to know about a queue to decide whether to propose a lease.
@@ -141,23 +140,6 @@ impl Machine {
             as_of: self.has(Feature::EntrySequences).then(|| self.as_of(channel, &header.content)),
             paused_groups,
         })
-    }
-
-    /// Returns dead letters, and whether there are more. After an unknown cursor, the list starts over.
-    pub(crate) fn dead_letters(
-        &self,
-        map: &dyn Map,
-        channel: ChannelKey,
-        after: Option<Cursor>,
-        limit: u32,
-    ) -> Result<(Vec<DeadLetter>, bool)> {
-        let Content::Queue(queue) = self.headers.get(map, channel)?.content else { return Ok((Vec::new(), false)) };
-        let after = after.map(|after| earlier_logs::renew(map, channel, self.now, after)).transpose()?;
-        let after = after.filter(|after| *after == self.now.cursor(channel, after.offset));
-        let (mut letters, more) =
-            queue::list_dead(map, channel, &queue, self.now, after.map_or(0, |after| after.offset), limit)?;
-        self.use_original_cursors(map, channel, letters.iter_mut().map(|letter| &mut letter.cursor))?;
-        Ok((letters, more))
     }
 
     /// Returns `None` unless the channel is a queue. `time` may be after the last entry.

@@ -285,9 +285,9 @@ fn pages_end_at_256_kib_but_hold_a_message() {
 fn lists_of_tasks_end_at_256_kib_but_hold_one() {
     let (mut store, tasks) = Store::with_dead_letters(5, 100 << 10);
     let list = |after: Option<usize>, limit| {
-        let after = after.map(|index| tasks[index].lease.task);
-        let (letters, more) = store.machine.dead_letters(&store.map, CHANNEL, after, limit).unwrap();
-        (letters.iter().map(|letter| letter.cursor.offset).collect::<Vec<_>>(), more)
+        let after = after.map(|index| tasks[index].lease.task).map(|task| ListPosition([task.log, task.offset, 0]));
+        let (letters, next) = store.machine.list_tasks(&store.map, CHANNEL, (TaskList::Dead, after), limit, 0).unwrap();
+        (letters.iter().map(|letter| letter.cursor.offset).collect::<Vec<_>>(), next.is_some())
     };
     assert_eq!(
         [list(None, 9), list(Some(1), 1), list(Some(2), 2)],
@@ -304,7 +304,7 @@ fn retrying_and_discarding_all_take_effect_at_once_and_finish_in_steps() {
     let (mut store, tasks) = Store::with_dead_letters(6_000, 1);
     assert_eq!(store.write(Operation::retry(None)), Ok(Written::Count(6_000)));
     assert_eq!(store.counts(), [1_024, 4_976, 0, 0]);
-    assert_eq!(store.machine.dead_letters(&store.map, CHANNEL, None, 9), Ok((Vec::new(), false)));
+    assert_eq!(store.listed(TaskList::Dead, None), []);
     assert_eq!(store.write(Operation::Discard(Some(tasks[5_999].lease.task))), Err(Refusal::NotDead));
     assert_eq!(store.write(Operation::Ack(tasks[5_999].lease, None)), Ok(Written::Done));
     // A task dies again and is discarded while the retry is unfinished.

@@ -96,7 +96,8 @@ fn a_task_keeps_the_cursors_of_all_earlier_generations() {
         [(retried, after_first), (discarded, None)]
     );
     assert_eq!(list(TaskList::Ready, None).0, first);
-    assert_eq!(store.machine.dead_letters(&store.map, CHANNEL, Some(retried), 9).unwrap().0[0].cursor, discarded);
+    let after = (TaskList::Dead, Some(ListPosition([retried.log, retried.offset, 0])));
+    assert_eq!(store.machine.list_tasks(&store.map, CHANNEL, after, 9, 0).unwrap().0[0].cursor, discarded);
     for operation in [
         Operation::retry(Some(retried)),
         Operation::Discard(Some(discarded)),

@@ -327,7 +327,7 @@ impl Channel {
     }
 
     fn sweep(&mut self, task: Option<Cursor>, retries: bool) -> Outcome {
-        let mut dead: Vec<Cursor> = self.dead_letters().iter().map(|letter| letter.cursor).collect();
+        let mut dead: Vec<Cursor> = self.list(TaskList::Dead).iter().map(|letter| letter.cursor).collect();
         if let Some(task) = task {
             if self.queue().is_none() || task != self.cursor(task.offset) || !(1..=self.last).contains(&task.offset) {
                 return Err(Refusal::Foreign);
@@ -419,15 +419,6 @@ impl Channel {
             }
         };
         ready.into_values().take(limit as usize).map(lease).collect()
-    }
-
-    pub(super) fn dead_letters(&self) -> Vec<DeadLetter> {
-        let letter = |(offset, item): (&u64, &Item)| {
-            let State::Dead(reason) = item.state else { return None };
-            let frame = item.message.frame.clone();
-            Some(DeadLetter { cursor: self.cursor(*offset), attempts: item.attempts, reason, time: item.time, frame })
-        };
-        self.items.iter().filter_map(letter).collect()
     }
 
     pub(super) fn describe(&self) -> Description {

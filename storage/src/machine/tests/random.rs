@@ -344,7 +344,6 @@ impl Run {
         for (index, model) in self.channels.iter().enumerate() {
             let description @ Description { counts, .. } = model.describe();
             assert_eq!(machine.describe(rows, key(index)), Ok(description));
-            assert_eq!(machine.dead_letters(rows, key(index), None, 1_000), Ok((model.dead_letters(), false)));
             assert_eq!(machine.offsets(rows, key(index)), Ok(model.offsets.clone().into_iter().collect()));
             tasks.ready += counts.ready;
             tasks.delayed += counts.delayed;

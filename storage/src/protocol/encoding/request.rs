@@ -11,7 +11,7 @@ layouts! { Request:
     Take(ticket, channel, limit, lease_ms, waits) if given.is_empty() =>
         [Take { ticket, channel, limit, lease_ms, waits, acks: None, details: any!(given => TakeDetails::default()) }];
     CancelTake(ticket, channel) => [Request::CancelTake { ticket, channel }];
-    ListDead(ticket, channel, after, limit) => [Request::ListDead { ticket, channel, after, limit }];
+    ListDead is retired;
     Describe(ticket, channel) => [Request::Describe { ticket, channel }];
     ListOffsets(ticket, channel) => [Request::ListOffsets { ticket, channel }];
     Credit(bytes) => [Request::Credit { bytes }];

@@ -8,6 +8,7 @@
 /// - `Name(fields) => [value];` decodes the fields into the value. Encoding reads the values as patterns, and uses the first row that
 ///   matches, which is the oldest layout that can hold the value. A guard can follow the fields.
 /// - `Name in module: Variant;` leaves the fields to the module's `layout`, `encode` and `decode`.
+/// - `Name is retired;` keeps the number of a layout that the previous release no longer sends.
 ///
 /// `@ 7` after the name says that applying the layout switches an older store to format 7. In a value, `any!(pattern => default)` stands
 /// for a field that the layout lacks.
@@ -15,6 +16,7 @@ macro_rules! layouts {
     ($type:ident: $(
         $name:ident $(@ $format:literal)?
         $(($($field:ident),*) $(if $guard:expr)? => [$($value:tt)*])?
+        $(is $retired:ident)?
         $(in $module:ident: $variant:path)?;
     )*) => {
         #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
@@ -67,6 +69,7 @@ macro_rules! layouts {
                     Layout::$name => {
                         $($(let $field = next(&mut input)?;)* $($value)*)?
                         $($variant($module::decode(Layout::$name, &mut input)?))?
+                        $(return Err(serde::de::Error::custom(stringify!($name is $retired))))?
                     }
                 )*})
             }

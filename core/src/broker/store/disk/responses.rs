@@ -173,7 +173,6 @@ impl Disk {
             | Response::Listed { ticket, .. }
             | Response::QueuesDescribed { ticket, .. }
             | Response::Unreported { ticket, .. }
-            | Response::DeadLetters { ticket, .. }
             | Response::Sizes { ticket, .. }
             | Response::Waiting { ticket, .. }
             | Response::IsAwaited { ticket, .. }
@@ -182,6 +181,7 @@ impl Disk {
                     self.finish_query(bus, ticket, purpose, response);
                 }
             }
+            Response::Retired => {}
         }
     }
 
