@@ -1,7 +1,7 @@
 //! A shard's event loop: it waits, passes the events to the driver and writes the output.
 //!
 //! An iteration reads each ready socket once, so that no client delays the others. The resulting output is written with
-//! one write per socket, when the outbox says that it is due.
+//! one write per socket, when the coalescer says that it is due.
 
 use std::io;
 

@@ -35,7 +35,7 @@ impl Writes {
 
     /// Writes the full sockets before the end of the iteration, if there are enough for a batch.
     pub(crate) fn write_full<M: Machine>(&mut self, driver: &mut Driver<M>, now: Time) {
-        if driver.host.outbox.full() >= BATCH_SOCKETS_MIN {
+        if driver.host.coalescer.full() >= BATCH_SOCKETS_MIN {
             driver.take_full(&mut self.writing);
             self.write(driver, now);
         }

@@ -1,7 +1,7 @@
 //! A shard's event loop: it waits, passes the events to the driver and writes the output.
 //!
 //! An iteration reads each ready socket once, or to the end of one large frame, so that no client delays the others.
-//! The resulting output is written with one system call per socket, when the outbox says that it is due.
+//! The resulting output is written with one system call per socket, when the coalescer says that it is due.
 
 use std::io;
 
@@ -142,7 +142,7 @@ impl<M: Machine> EventLoop<M> {
 
 /// Writes the full sockets before the end of the iteration.
 fn write_full<M: Machine>(driver: &mut Driver<M>, writing: &mut Vec<ConnId>, now: Time) {
-    if driver.host.outbox.full() > 0 {
+    if driver.host.coalescer.full() > 0 {
         driver.take_full(writing);
         write(driver, writing, now);
     }

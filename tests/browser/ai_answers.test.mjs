@@ -280,7 +280,7 @@ test('chunks that wait share a message, up to maxChunkBytes', async (t) => {
   assert.deepEqual([Math.max(...drafts), drafts.reduce((sum, each) => sum + each)], [5, 50]);
 });
 
-test("a model that is faster than the stream waits, instead of overflowing the writer's outbox", async (t) => {
+test("a model that is faster than the stream waits, instead of overflowing the writer's buffer", async (t) => {
   const draft = { type: 'data-draft', data: 'x'.repeat(59_000), transient: true };
   const app = scripted(t, [...Array(150).fill(draft), ...say('Done.')]);
   assert.deepEqual([lines([await app.turn(prompt('write'))]), (await app.load()).wrs.error], [['Done.'], null]);

@@ -5,7 +5,7 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { describe, test } from 'node:test';
 import { setImmediate } from 'node:timers';
-import { Outbox, newSequencer } from '../../clients/js/src/outbox.js';
+import { SendQueue, newSequencer } from '../../clients/js/src/send-queue.js';
 import { CLIENT } from './users.mjs';
 
 const ORIGIN = 'http://127.0.0.1:1';
@@ -239,8 +239,8 @@ for (const transport of ['websocket', 'http', 'join']) {
 
 test('replaced messages do not take a sequence more than 255 above its floor', async () => {
   const distances = [];
-  let [outbox, lastPipeline] = [null, 0];
-  const add = (slot) => outbox.add({ size: 1, deadline: Infinity, slot, settle() {} });
+  let [queue, lastPipeline] = [null, 0];
+  const add = (slot) => queue.add({ size: 1, deadline: Infinity, slot, settle() {} });
   const publisher = {
     maxInFlight: () => 64,
     // Each pipeline stores one message and skips the rest, while new values replace the skipped ones.
@@ -255,7 +255,7 @@ test('replaced messages do not take a sequence more than 255 above its floor', a
     }),
   };
   await new Promise((onEmpty) => {
-    outbox = new Outbox({ link: {}, sequencer: newSequencer(), publisher: () => publisher, onEmpty });
+    queue = new SendQueue({ link: {}, sequencer: newSequencer(), publisher: () => publisher, onEmpty });
     for (let count = 0; count < 40; count++) add();
   });
   assert.ok(Math.max(...distances) > 128 && Math.max(...distances) <= 255, String(Math.max(...distances)));

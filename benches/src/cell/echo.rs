@@ -44,7 +44,7 @@ impl Client {
     fn send(&mut self, count: u64, template: &Template, poll: &Poll) -> io::Result<()> {
         let now = Instant::now();
         for _ in 0..count {
-            template.encode(self.sent, &mut self.conn.outbox);
+            template.encode(self.sent, &mut self.conn.outgoing);
             let slots = self.since.len() as u64;
             if let Some(since) = self.since.get_mut((self.sent % slots) as usize) {
                 *since = now;

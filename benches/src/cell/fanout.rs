@@ -65,7 +65,7 @@ impl Fanout {
             moved.dedup();
             for channel in moved.drain(..).filter(|_| is_running) {
                 if let Some((publisher, _)) = conns.get_mut(channel * clients)
-                    && ledger.fill(channel, |number| template.encode(number, &mut publisher.outbox))
+                    && ledger.fill(channel, |number| template.encode(number, &mut publisher.outgoing))
                 {
                     publisher.flush(&poll)?;
                 }

@@ -57,7 +57,7 @@ impl PushPull {
                 break;
             }
             while is_running && sent < received + self.window.max(1) as u64 {
-                template.encode(sent, &mut sender.outbox);
+                template.encode(sent, &mut sender.outgoing);
                 sent += 1;
             }
             sender.flush(&poll)?;

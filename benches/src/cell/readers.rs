@@ -96,7 +96,7 @@ impl Readers {
             let mut encode = |number| {
                 let text = messages.text(number);
                 let text = if self.by == By::Pusher { pusher::event(&text) } else { text };
-                frame::text(text.as_bytes(), &mut sender.outbox);
+                frame::text(text.as_bytes(), &mut sender.outgoing);
             };
             if is_running && ledger.fill(0, &mut encode) {
                 sender.flush(&poll)?;

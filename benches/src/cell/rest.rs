@@ -39,7 +39,7 @@ pub struct Rest {
 
 struct Client {
     socket: TcpStream,
-    outbox: Vec<u8>,
+    outgoing: Vec<u8>,
     inbox: Vec<u8>,
     sent_at: VecDeque<Instant>,
 }
@@ -113,7 +113,7 @@ impl Rest {
             socket.set_nodelay(true)?;
             socket.set_nonblocking(true)?;
             poll.add(&socket, key)?;
-            Ok(Client { socket, outbox: Vec::new(), inbox: Vec::new(), sent_at: VecDeque::new() })
+            Ok(Client { socket, outgoing: Vec::new(), inbox: Vec::new(), sent_at: VecDeque::new() })
         };
         let mut clients: Vec<Client> = (0..self.clients.max(1)).map(open).collect::<io::Result<_>>()?;
         let (mut buffer, mut ready, mut times) = (vec![0; READ_SIZE], Vec::new(), Histogram::default());
@@ -148,15 +148,15 @@ impl Client {
     /// Sends `count` requests in one write, and returns their number.
     fn ask(&mut self, count: usize, script: &mut Script) -> io::Result<u64> {
         for _ in 0..count {
-            script.append(&mut self.outbox);
+            script.append(&mut self.outgoing);
             self.sent_at.push_back(Instant::now());
         }
         if count == 0 {
             return Ok(0);
         }
         // A pipeline is far smaller than the socket's buffer, so a write that would block is treated as an error.
-        self.socket.write_all(&self.outbox)?;
-        self.outbox.clear();
+        self.socket.write_all(&self.outgoing)?;
+        self.outgoing.clear();
         Ok(count as u64)
     }
 

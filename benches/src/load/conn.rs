@@ -21,7 +21,7 @@ pub struct Conn {
     /// The connection, in non-blocking mode.
     pub stream: Stream,
     /// Encoded frames that the socket has not accepted yet.
-    pub outbox: Vec<u8>,
+    pub outgoing: Vec<u8>,
     key: usize,
     /// The start of an incomplete frame.
     tail: Vec<u8>,
@@ -41,7 +41,7 @@ impl Conn {
         let tail = upgrade(&mut stream, room)?;
         stream.socket().set_nonblocking(true)?;
         poll.add(stream.socket(), key)?;
-        Ok(Self { stream, outbox: Vec::new(), key, tail, watches_room: false, inflate: Inflate::new(), received: 0 })
+        Ok(Self { stream, outgoing: Vec::new(), key, tail, watches_room: false, inflate: Inflate::new(), received: 0 })
     }
 
     /// Bytes of frames received so far, before decompression.
@@ -68,12 +68,12 @@ impl Conn {
         self.received += taken as u64;
         let bytes = buffer.get(..kept + taken).unwrap_or_default();
         let mut closed = None;
-        let outbox = &mut self.outbox;
+        let outgoing = &mut self.outgoing;
         let used = frame::scan(bytes, |opcode, payload| match opcode {
             1 | 2 => each(payload),
             // A message that fails to inflate has no sequence number, so it counts as lost.
             frame::COMPRESSED.. => each(self.inflate.inflate(payload, READ_SIZE as u64).unwrap_or_default()),
-            frame::PING => frame::control(frame::PONG, payload, outbox),
+            frame::PING => frame::control(frame::PONG, payload, outgoing),
             frame::CLOSE => closed = Some(close_code(payload)),
             _ => {}
         })?;
@@ -85,19 +85,19 @@ impl Conn {
         }
     }
 
-    /// Writes as much of the outbox as the socket accepts. Call it again when [`Poll::wait`] reports this connection.
+    /// Writes as much of the buffer as the socket accepts. Call it again when [`Poll::wait`] reports this connection.
     ///
     /// # Errors
     /// Fails if the connection is broken.
     pub fn flush(&mut self, poll: &Poll) -> io::Result<()> {
-        if !self.outbox.is_empty() {
-            match self.stream.write(&self.outbox) {
-                Ok(sent) => drop(self.outbox.drain(..sent)),
+        if !self.outgoing.is_empty() {
+            match self.stream.write(&self.outgoing) {
+                Ok(sent) => drop(self.outgoing.drain(..sent)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error),
             }
         }
-        let waits = !self.outbox.is_empty() || self.stream.flush().is_err();
+        let waits = !self.outgoing.is_empty() || self.stream.flush().is_err();
         if waits != self.watches_room {
             self.watches_room = waits;
             poll.watch_room(self.stream.socket(), self.key, waits)?;

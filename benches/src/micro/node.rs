@@ -73,7 +73,7 @@ struct BenchHost {
     /// The connections with unsent output, without duplicates.
     dirty: Vec<ConnId>,
     marked: Vec<bool>,
-    outbox: VecDeque<(ShardId, PeerMessage)>,
+    outgoing: VecDeque<(ShardId, PeerMessage)>,
     sends: u64,
     /// The outgoing requests without a response.
     calls: Vec<CallId>,
@@ -128,7 +128,7 @@ impl Host for BenchHost {
     fn read(&mut self, _: ConnId, _: bool) {}
 
     fn forward(&mut self, peer: ShardId, message: PeerMessage) {
-        self.outbox.push_back((peer, message));
+        self.outgoing.push_back((peer, message));
     }
 
     fn dial(&mut self, _: DialId, _: NodeAddress, _: Over) {}
@@ -329,7 +329,7 @@ impl Node {
     /// Delivers one shard's messages to its siblings. Returns whether there were any.
     fn hand_over(&mut self, here: usize) -> bool {
         let mut any = false;
-        while let Some((to, message)) = self.sides.get_mut(here).and_then(|side| side.host.outbox.pop_front()) {
+        while let Some((to, message)) = self.sides.get_mut(here).and_then(|side| side.host.outgoing.pop_front()) {
             self.handle(usize::from(to.0), Input::Peer { peer: ShardId(here as u16), message });
             any = true;
         }

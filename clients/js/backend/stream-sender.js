@@ -1,8 +1,8 @@
-// Sends a stream's outbox while its block runs, watches the stream meanwhile, and interrupts the block when it must end.
+// Sends a stream's buffer while its block runs, watches the stream meanwhile, and interrupts the block when it must end.
 import { now, sleep } from './clock.js';
 import { warn } from './http.js';
 import { StreamClosed } from './stream-channel.js';
-import { StreamOutbox } from './stream-outbox.js';
+import { StreamBuffer } from './stream-buffer.js';
 
 /** @import { StreamChannel } from './stream-channel.js' */
 /** @import { Options } from './options.js' */
@@ -25,7 +25,7 @@ const readClocks = () => ({ monotonic: now(), wall: Date.now() });
 export class StreamSender {
   #channel;
   #options;
-  #outbox = new StreamOutbox();
+  #buffer = new StreamBuffer();
   #interruption = new AbortController();
   /** Whether this is a job whose stream has already ended. It continues, and its output is discarded. */
   #isMuted = false;
@@ -69,18 +69,18 @@ export class StreamSender {
     this.#sending = this.#run();
   }
 
-  /** @param {(outbox: StreamOutbox) => void} change */
+  /** @param {(buffer: StreamBuffer) => void} change */
   add(change) {
     this.signal.throwIfAborted();
     if (this.#isDraining) throw new Error('The block of the stream has ended.');
     const interval = this.#interval;
-    change(this.#isMuted ? new StreamOutbox() : this.#outbox);
+    change(this.#isMuted ? new StreamBuffer() : this.#buffer);
     if (this.#interval < interval) this.#wake();
   }
 
-  /** Resolves when at least half of the outbox is free, or nothing more will be sent. Only one caller may wait at a time. */
+  /** Resolves when at least half of the buffer is free, or nothing more will be sent. Only one caller may wait at a time. */
   async waitForRoom() {
-    while (this.#isActive && this.#outbox.isHalfFull) {
+    while (this.#isActive && this.#buffer.isHalfFull) {
       await new Promise((resolve) => {
         this.#onRoom = () => resolve(undefined);
       });
@@ -108,13 +108,13 @@ export class StreamSender {
   get #interval() {
     const { interval } = this.#options;
     // Waiting would merge nothing more into the next message, and let the stream fall behind.
-    if (this.#outbox.hasBacklog) return interval ?? 0;
-    if (this.#outbox.hasOutput || this.#isDraining) return interval ?? TEXT_INTERVAL_SECONDS;
-    return this.#outbox.hasProgress ? (interval ?? PROGRESS_INTERVAL_SECONDS) : HEARTBEAT_SECONDS;
+    if (this.#buffer.hasBacklog) return interval ?? 0;
+    if (this.#buffer.hasOutput || this.#isDraining) return interval ?? TEXT_INTERVAL_SECONDS;
+    return this.#buffer.hasProgress ? (interval ?? PROGRESS_INTERVAL_SECONDS) : HEARTBEAT_SECONDS;
   }
 
   async #run() {
-    while (this.#isActive && (!this.#isDraining || this.#outbox.hasOutput || this.#outbox.hasProgress)) {
+    while (this.#isActive && (!this.#isDraining || this.#buffer.hasOutput || this.#buffer.hasProgress)) {
       const untilMessage = this.#sentAt + 1000 * this.#interval - now();
       const untilCheck = this.#requestedAt + 1000 * CHECK_SECONDS - now();
       if (untilMessage <= 0) await this.#send(...this.#take());
@@ -125,7 +125,7 @@ export class StreamSender {
 
   /** The option `interval` separates any two messages, so they cannot share a request. */
   #take() {
-    return this.#outbox.takeBatch(this.#options.interval ? 1 : MESSAGES_PER_REQUEST);
+    return this.#buffer.takeBatch(this.#options.interval ? 1 : MESSAGES_PER_REQUEST);
   }
 
   /** Ends early at `#wake`. @param {number} milliseconds */

@@ -38,9 +38,9 @@ export async function writeStream(http, name, block, { task, interval, lastAttem
   const sender = new StreamSender(channel, { task, interval, lastAttempt });
   /** @type {StreamWriter} */
   const out = {
-    write: (text) => sender.add((outbox) => outbox.write(text)),
-    event: (value) => sender.add((outbox) => outbox.addEvent(value)),
-    progress: (value) => sender.add((outbox) => outbox.setProgress(value)),
+    write: (text) => sender.add((buffer) => buffer.write(text)),
+    event: (value) => sender.add((buffer) => buffer.addEvent(value)),
+    progress: (value) => sender.add((buffer) => buffer.setProgress(value)),
     signal: sender.signal,
     result: null,
     error: null,

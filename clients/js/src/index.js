@@ -1,7 +1,7 @@
 // The browser client, which servers serve as `/wrs.js`. It falls back to HTTP, and reconnects and resumes automatically.
 //
 // `join/` is one channel with a WebSocket-like API. `connect/` is many subscriptions on one connection. Both are built from the same
-// parts: a `Link` keeps one transport open, an `Inbox` delivers a channel's messages, and an `Outbox` publishes them.
+// parts: a `Link` keeps one transport open, an `Inbox` delivers a channel's messages, and a `SendQueue` publishes them.
 //
 // Invariant: on a channel with a history, every message is delivered once and in order, and every published message is stored once
 // and in order, across any connection failures.

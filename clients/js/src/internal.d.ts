@@ -32,7 +32,7 @@ export interface RunningTransport {
 
 export type Transport<Context> = (endpoint: Endpoint, context: Context, emit: Emit) => RunningTransport;
 
-/** A message in an `Outbox`. */
+/** A message in a `SendQueue`. */
 export interface Outgoing<Content> {
   content: Content;
   size: number;
@@ -68,7 +68,7 @@ export interface Sequencer {
 /** Returns the fields that let the server recognize a retry. Call it in order, and for the first message of each request at least. */
 export type Stamp<Content> = (message: Outgoing<Content>) => { key: string; resent?: number };
 
-/** How an `Outbox` sends its messages. */
+/** How a `SendQueue` sends its messages. */
 export interface Publisher<Content> {
   /** HTTP requests can overtake each other, and the server cannot tell which subscriber has sent them. */
   isHttp: boolean;

@@ -26,10 +26,10 @@ async function countMessages(write, options = {}) {
   return [atOnce, count];
 }
 
-const events = (count, length) => (outbox) => Array.from({ length: count }, () => outbox.addEvent('x'.repeat(length)));
+const events = (count, length) => (buffer) => Array.from({ length: count }, () => buffer.addEvent('x'.repeat(length)));
 
 for (const [name, write, messages] of [
-  ['long text', (outbox) => outbox.write('x'.repeat(8000 * 20 + 1)), 21],
+  ['long text', (buffer) => buffer.write('x'.repeat(8000 * 20 + 1)), 21],
   ['events that fill a message each', events(20, 9000), 20],
   ['events of which two do not fit', events(20, 4500), 20],
   ['small events', events(2000, 77), 20],
@@ -42,12 +42,12 @@ for (const [name, write, messages] of [
   });
 }
 
-test('an outbox has no backlog once its next message has room', async () => {
-  const [, all] = await countMessages((outbox) => {
-    events(3, 3000)(outbox);
-    const before = outbox.hasBacklog;
-    outbox.take();
-    assert.deepEqual([before, outbox.hasBacklog], [true, false]);
+test('a buffer has no backlog once its next message has room', async () => {
+  const [, all] = await countMessages((buffer) => {
+    events(3, 3000)(buffer);
+    const before = buffer.hasBacklog;
+    buffer.take();
+    assert.deepEqual([before, buffer.hasBacklog], [true, false]);
   });
   assert.equal(all, 1);
 });

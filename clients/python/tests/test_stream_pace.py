@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 from support import unique, until
-from wrs_client._stream_outbox import StreamOutbox
+from wrs_client._stream_buffer import StreamBuffer
 
 
 @contextlib.contextmanager
@@ -34,10 +34,10 @@ def test_full_messages_are_sent_at_once_and_the_rest_waits(wrs, monkeypatch, met
 
 
 def test_a_write_that_fills_a_message_wakes_the_sender():
-    outbox = StreamOutbox()
-    assert [outbox.write("x" * 3000) for _ in range(4)] == [True, False, True, False]
-    outbox.take_batch(1)
-    assert [outbox.has_backlog, outbox.add_event("x"), outbox.write("x"), outbox.has_backlog] == [
+    buffer = StreamBuffer()
+    assert [buffer.write("x" * 3000) for _ in range(4)] == [True, False, True, False]
+    buffer.take_batch(1)
+    assert [buffer.has_backlog, buffer.add_event("x"), buffer.write("x"), buffer.has_backlog] == [
         False,
         False,
         True,

@@ -22,7 +22,7 @@ from support import (
 from wrs_client import AsyncRelay, Nack, Relay, RelayError, Release, StreamClosed, Task
 from wrs_client._delivery import publish_once
 from wrs_client._http import Http
-from wrs_client._stream_outbox import StreamOutbox
+from wrs_client._stream_buffer import StreamBuffer
 
 
 def stored(wrs, channel):
@@ -332,17 +332,17 @@ def test_a_handler_that_has_lost_its_task_does_not_report_done(wrs, action, is_c
 
 
 def test_events_keep_their_order_with_the_text_and_share_its_limits():
-    outbox, call, large, small = StreamOutbox(), {"tool": "search"}, "x" * 9000, "y" * 2990
-    outbox.write("ab")
-    outbox.add_event(call)
+    buffer, call, large, small = StreamBuffer(), {"tool": "search"}, "x" * 9000, "y" * 2990
+    buffer.write("ab")
+    buffer.add_event(call)
     call.clear()
-    outbox.add_event(None)
-    outbox.write("c" * 8001)
+    buffer.add_event(None)
+    buffer.write("c" * 8001)
     for value in (large, small, small, small):
-        outbox.add_event(value)
+        buffer.add_event(value)
     contents = [
         (len(content.get("text", "")), content.get("events", []))
-        for [content] in iter(lambda: outbox.take_batch(1), [{}])
+        for [content] in iter(lambda: buffer.take_batch(1), [{}])
     ]
     assert contents == [
         (2, [{"tool": "search"}, None]),
@@ -352,7 +352,7 @@ def test_events_keep_their_order_with_the_text_and_share_its_limits():
         (0, [small, small]),
         (0, [small]),
     ]
-    outbox.write("x" * 8 * 1024 * 1024)
+    buffer.write("x" * 8 * 1024 * 1024)
 
 
 def raise_from(error, cause):

@@ -18,7 +18,7 @@ from ._http import Http, log, to_json
 from ._observed_event import ObservedEvent
 from ._segments import check_segment
 from ._stream_channel import StreamChannel
-from ._stream_outbox import StreamOutbox
+from ._stream_buffer import StreamBuffer
 from ._stream_sender import HEARTBEAT_SECONDS, StreamSender
 from ._values import Duration, optional, refusal, to_flag, to_seconds
 
@@ -88,10 +88,10 @@ class _Block:
 
     @property
     def is_forked(self) -> bool:
-        """A child process has a copy of the outbox, but no job that sends it."""
+        """A child process has a copy of the buffer, but no job that sends it."""
         return os.getpid() != self._process
 
-    def add(self, change: Callable[[StreamOutbox], bool]) -> None:
+    def add(self, change: Callable[[StreamBuffer], bool]) -> None:
         if self.is_forked:
             raise RuntimeError(
                 "Only the process that has opened a stream can write to it. Send the output to that process."
@@ -207,15 +207,15 @@ class Writer:
         """Appends text. Raises `BufferError` beyond 8 MiB of unsent text and events, and `StreamClosed` or `RelayError` once `cancelled` is set."""
         if not isinstance(text, str):
             raise TypeError(f"Expected text, not {type(text).__name__}.")
-        self._current_block().add(lambda outbox: outbox.write(text))
+        self._current_block().add(lambda buffer: buffer.write(text))
 
     def event(self, value: Any) -> None:
         """Appends a JSON value, such as a tool call. Readers get it in order with the text. Raises like `write`."""
-        self._current_block().add(lambda outbox: outbox.add_event(value))
+        self._current_block().add(lambda buffer: buffer.add_event(value))
 
     def progress(self, value: Any) -> None:
         """Replaces the progress, which is any JSON value. Raises like `write`."""
-        self._current_block().add(lambda outbox: outbox.set_progress(value))
+        self._current_block().add(lambda buffer: buffer.set_progress(value))
 
     def _current_block(self) -> _Block:
         if self._block is None:

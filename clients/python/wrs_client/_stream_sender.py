@@ -1,4 +1,4 @@
-"""Sends a stream's outbox while its block runs, watches the stream meanwhile, and interrupts the block when it must end."""
+"""Sends a stream's buffer while its block runs, watches the stream meanwhile, and interrupts the block when it must end."""
 
 import threading
 import time
@@ -9,7 +9,7 @@ from ._errors import StreamClosed
 from ._http import log
 from ._io import Io
 from ._stream_channel import StreamChannel
-from ._stream_outbox import StreamOutbox
+from ._stream_buffer import StreamBuffer
 
 TEXT_SECONDS = 0.05
 PROGRESS_SECONDS = 0.5
@@ -31,7 +31,7 @@ class StreamSender:
         self._cancelled = cancelled
         self._interval = interval
         self._is_job = is_job
-        self._outbox = StreamOutbox()
+        self._buffer = StreamBuffer()
         self._changed = io.flag()
         self._lock = threading.Lock()
         self._interruption: Exception | None = None
@@ -52,13 +52,13 @@ class StreamSender:
         self._cancelled.set()
         self._changed.set()
 
-    def add(self, change: Callable[[StreamOutbox], bool]) -> None:
+    def add(self, change: Callable[[StreamBuffer], bool]) -> None:
         # The event is tested, and not the error, so that a block never sees the error first.
         if self._cancelled.is_set() and self._interruption:
             raise self._interruption
         if self._is_draining:
             raise RuntimeError("Use the stream inside its `with` block.")
-        if change(StreamOutbox() if self._is_muted else self._outbox):
+        if change(StreamBuffer() if self._is_muted else self._buffer):
             self._changed.set()
 
     def drain(self) -> None:
@@ -73,13 +73,13 @@ class StreamSender:
 
     async def run(self) -> None:
         """Returns after `drain`, when the rest is sent or cannot be sent."""
-        while self._is_active and (not self._is_draining or self._outbox.has_output or self._outbox.has_progress):
+        while self._is_active and (not self._is_draining or self._buffer.has_output or self._buffer.has_progress):
             now = time.monotonic()
             until_message = self._sent_at + self._seconds_between_messages() - now
             until_check = self._requested_at + CHECK_SECONDS - now
             if until_message <= 0:
                 # The option `interval` separates any two messages, so they cannot share a request.
-                await self.send(*self._outbox.take_batch(1 if self._interval else MESSAGES_PER_REQUEST))
+                await self.send(*self._buffer.take_batch(1 if self._interval else MESSAGES_PER_REQUEST))
             elif until_check <= 0:
                 await self._request(self._channel.check)
             else:
@@ -96,12 +96,12 @@ class StreamSender:
         return not (self._interruption or self._is_muted)
 
     def _seconds_between_messages(self) -> float:
-        if self._outbox.has_backlog:
+        if self._buffer.has_backlog:
             # Waiting would merge nothing more into the next message, and let the stream fall behind.
             default = 0.0
-        elif self._outbox.has_output or self._is_draining:
+        elif self._buffer.has_output or self._is_draining:
             default = TEXT_SECONDS
-        elif self._outbox.has_progress:
+        elif self._buffer.has_progress:
             default = PROGRESS_SECONDS
         else:
             return HEARTBEAT_SECONDS

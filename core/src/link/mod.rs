@@ -379,7 +379,7 @@ impl PeerLinks {
         let was_full = std::mem::replace(&mut entry.unsent, unsent) >= state::SOCKET_BYTES_MAX;
         let Phase::Up(session) = entry.phase else { return false };
         let Some(peer) = self.peers.get(&session) else { return false };
-        let waits = was_full || peer.reliable.as_ref().is_some_and(|reliable| reliable.outbox.is_waiting());
+        let waits = was_full || peer.reliable.as_ref().is_some_and(|reliable| reliable.queue.is_waiting());
         let resumes = waits && unsent < state::SOCKET_BYTES_MAX;
         if resumes {
             self.mark_dirty(session);
@@ -494,7 +494,7 @@ impl PeerLinks {
         self.peers
             .get(&session)
             .and_then(|peer| peer.reliable.as_ref())
-            .map_or(0, |reliable| reliable.outbox.unacknowledged())
+            .map_or(0, |reliable| reliable.queue.unacknowledged())
     }
 
     /// Returns whether the link to a node session is up.

@@ -102,13 +102,13 @@ impl PeerLinks {
             START => peer.start(number(body)?)?,
             ACK => {
                 let number = number(body)?;
-                peer.reliable.as_mut().ok_or(LinkFault::OutOfTurn)?.outbox.acknowledged(number)?;
+                peer.reliable.as_mut().ok_or(LinkFault::OutOfTurn)?.queue.acknowledged(number)?;
                 return Ok(());
             }
             PING => link.on_ping(number(body)?),
             PONG => {
                 link.on_pong(now, number(body)?);
-                if !peer.reliable.as_ref().is_some_and(|reliable| reliable.outbox.is_waiting()) {
+                if !peer.reliable.as_ref().is_some_and(|reliable| reliable.queue.is_waiting()) {
                     return Ok(());
                 }
             }

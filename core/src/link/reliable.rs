@@ -6,7 +6,7 @@
 //! example, if the connection breaks after messages 1 to 5 were sent and 1 to 3 were received, the next connection
 //! starts at 4 or earlier, and the receiver skips everything up to 3.
 //!
-//! The outbox has no size limit. Callers bound it with their own flow control, and can query the unacknowledged bytes.
+//! The send queue has no size limit. Callers bound it with their own flow control, and can query the unacknowledged bytes.
 
 use std::collections::VecDeque;
 
@@ -44,7 +44,7 @@ impl Segment {
 
 /// Reliable messages to one node session.
 #[derive(Debug, Default)]
-pub(super) struct Outbox {
+pub(super) struct SendQueue {
     /// The sequence number of the last queued message.
     last: u64,
     segments: VecDeque<Segment>,
@@ -60,7 +60,7 @@ pub(super) struct Outbox {
     scratch: BytesMut,
 }
 
-impl Outbox {
+impl SendQueue {
     /// Queues a message. Returns false if it cannot be encoded, or if it does not fit a frame of `limit` bytes.
     pub(super) fn put(&mut self, now: Time, message: &LinkMessage, limit: usize) -> bool {
         self.scratch.clear();
@@ -276,19 +276,19 @@ mod tests {
         }
     }
 
-    fn outbox(sizes: &[usize]) -> Outbox {
-        let mut outbox = Outbox::default();
+    fn queue(sizes: &[usize]) -> SendQueue {
+        let mut queue = SendQueue::default();
         for (number, bytes) in (1..).zip(sizes) {
-            assert!(outbox.put(Time::ZERO, &message(number, *bytes), 1 << 20));
+            assert!(queue.put(Time::ZERO, &message(number, *bytes), 1 << 20));
         }
-        outbox
+        queue
     }
 
     /// Delivers all waiting messages to `inbox`, and returns the serials of those that are not duplicates.
-    fn arrive(outbox: &mut Outbox, from: u64, inbox: &mut Inbox) -> Vec<u64> {
+    fn arrive(queue: &mut SendQueue, from: u64, inbox: &mut Inbox) -> Vec<u64> {
         let mut frames = Decoder::default();
         frames.push(&PREFACE);
-        while let Some((small, large)) = outbox.next(usize::MAX) {
+        while let Some((small, large)) = queue.next(usize::MAX) {
             frames.push(&small);
             frames.push(&large);
         }
@@ -306,39 +306,39 @@ mod tests {
 
     #[test]
     fn a_new_connection_resumes_after_the_delivered_messages() {
-        let mut outbox = outbox(&[10, 10, LARGE, 10, 10]);
+        let mut queue = queue(&[10, 10, LARGE, 10, 10]);
         let mut inbox = Inbox::default();
-        assert_eq!(outbox.resume(0), Ok(1));
-        assert_eq!(arrive(&mut outbox, 1, &mut inbox), [1, 2, 3, 4, 5]);
+        assert_eq!(queue.resume(0), Ok(1));
+        assert_eq!(arrive(&mut queue, 1, &mut inbox), [1, 2, 3, 4, 5]);
         // If the peer had received two frames of the first segment, the whole segment is resent and those two are
         // skipped.
         let mut inbox = Inbox { delivered: 2, ..Inbox::default() };
-        let from = outbox.resume(2).unwrap();
+        let from = queue.resume(2).unwrap();
         assert_eq!(from, 1);
-        assert_eq!(arrive(&mut outbox, from, &mut inbox), [3, 4, 5]);
-        assert_eq!(outbox.resume(3), Ok(4));
-        assert_eq!(outbox.resume(5), Ok(6));
-        assert_eq!(outbox.unacknowledged(), 0);
-        assert!(arrive(&mut outbox, 6, &mut inbox).is_empty());
+        assert_eq!(arrive(&mut queue, from, &mut inbox), [3, 4, 5]);
+        assert_eq!(queue.resume(3), Ok(4));
+        assert_eq!(queue.resume(5), Ok(6));
+        assert_eq!(queue.unacknowledged(), 0);
+        assert!(arrive(&mut queue, 6, &mut inbox).is_empty());
     }
 
     #[test]
     fn an_acknowledgement_ahead_of_the_new_connection_skips_no_number() {
-        let mut outbox = outbox(&[LARGE; 3]);
+        let mut queue = queue(&[LARGE; 3]);
         let mut inbox = Inbox { delivered: 2, ..Inbox::default() };
-        let from = outbox.resume(0).unwrap();
-        outbox.acknowledged(2).unwrap();
-        assert_eq!(arrive(&mut outbox, from, &mut inbox), [3]);
+        let from = queue.resume(0).unwrap();
+        queue.acknowledged(2).unwrap();
+        assert_eq!(arrive(&mut queue, from, &mut inbox), [3]);
     }
 
     #[test]
     fn invalid_sequence_numbers_are_faults() {
-        let mut outbox = outbox(&[10]);
-        assert_eq!(outbox.acknowledged(1), Err(LinkFault::Miscounted), "it has not been sent yet");
-        assert!(outbox.next(usize::MAX).is_some());
-        assert_eq!(outbox.acknowledged(2), Err(LinkFault::Miscounted));
-        assert_eq!(outbox.acknowledged(1), Ok(()));
-        assert_eq!(outbox.acknowledged(0), Ok(()), "a stale acknowledgement is harmless");
+        let mut queue = queue(&[10]);
+        assert_eq!(queue.acknowledged(1), Err(LinkFault::Miscounted), "it has not been sent yet");
+        assert!(queue.next(usize::MAX).is_some());
+        assert_eq!(queue.acknowledged(2), Err(LinkFault::Miscounted));
+        assert_eq!(queue.acknowledged(1), Ok(()));
+        assert_eq!(queue.acknowledged(0), Ok(()), "a stale acknowledgement is harmless");
         let mut inbox = Inbox::default();
         assert_eq!(inbox.start(0), Err(LinkFault::Miscounted));
         assert_eq!(inbox.start(2), Err(LinkFault::Miscounted), "message 1 is skipped");
@@ -350,31 +350,31 @@ mod tests {
 
     #[test]
     fn acknowledged_segments_are_freed() {
-        let mut outbox = outbox(&[1_000; 200]);
-        while outbox.next(usize::MAX).is_some() {}
-        let all = outbox.unacknowledged();
-        outbox.acknowledged(100).unwrap();
-        assert!(outbox.unacknowledged() < all / 2 + SEGMENT_BYTES + 2_000);
-        assert!(outbox.segments.iter().all(|segment| segment.len() < SEGMENT_BYTES + 2_000));
+        let mut queue = queue(&[1_000; 200]);
+        while queue.next(usize::MAX).is_some() {}
+        let all = queue.unacknowledged();
+        queue.acknowledged(100).unwrap();
+        assert!(queue.unacknowledged() < all / 2 + SEGMENT_BYTES + 2_000);
+        assert!(queue.segments.iter().all(|segment| segment.len() < SEGMENT_BYTES + 2_000));
     }
 
     #[test]
     fn an_oversized_message_is_not_queued() {
-        let mut outbox = Outbox::default();
-        assert!(!outbox.put(Time::ZERO, &message(1, 1_000), 1_000));
-        assert!(!outbox.is_waiting() && outbox.unacknowledged() == 0);
-        assert_eq!(outbox.resume(0), Ok(1));
+        let mut queue = SendQueue::default();
+        assert!(!queue.put(Time::ZERO, &message(1, 1_000), 1_000));
+        assert!(!queue.is_waiting() && queue.unacknowledged() == 0);
+        assert_eq!(queue.resume(0), Ok(1));
     }
 
     #[test]
     fn control_frames_are_appended_to_small_messages_but_not_retained() {
-        let mut outbox = outbox(&[10]);
-        let whole = outbox.next_with(b"word").unwrap();
-        assert_eq!(outbox.unacknowledged(), whole.len() - 4);
-        assert!(outbox.next_with(b"word").is_none() && outbox.next(usize::MAX).is_none());
-        assert_eq!(outbox.resume(0), Ok(1));
-        assert!(outbox.next_with(b"word").is_none(), "a retransmission has no suffix");
-        assert_eq!(outbox.next(usize::MAX).unwrap().0, whole.slice(..whole.len() - 4));
+        let mut queue = queue(&[10]);
+        let whole = queue.next_with(b"word").unwrap();
+        assert_eq!(queue.unacknowledged(), whole.len() - 4);
+        assert!(queue.next_with(b"word").is_none() && queue.next(usize::MAX).is_none());
+        assert_eq!(queue.resume(0), Ok(1));
+        assert!(queue.next_with(b"word").is_none(), "a retransmission has no suffix");
+        assert_eq!(queue.next(usize::MAX).unwrap().0, whole.slice(..whole.len() - 4));
     }
 
     #[test]

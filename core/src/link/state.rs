@@ -12,7 +12,7 @@ use super::dials::{Attempt, ExpectedPeer};
 use super::fault::LinkFault;
 use super::frame::{self, ACK, Batch, Decoder, INTRODUCTION, PING, PONG, START, URGENT};
 use super::hello::{Handshake, Introduction, PeerHello};
-use super::reliable::{Inbox, Outbox};
+use super::reliable::{Inbox, SendQueue};
 use super::window::Window;
 use crate::base::id::{ConnId, DialId};
 use crate::base::time::Time;
@@ -71,7 +71,7 @@ impl Conn {
 /// The reliable delivery state for one peer, in both directions.
 #[derive(Debug, Default)]
 pub(super) struct Reliable {
-    pub(super) outbox: Outbox,
+    pub(super) queue: SendQueue,
     pub(super) inbox: Inbox,
 }
 
@@ -234,7 +234,7 @@ impl Peer {
         if self.reliable.is_none() {
             self.init_reliable(Reliable::default());
         }
-        let put = self.reliable.as_mut().is_some_and(|reliable| reliable.outbox.put(now, message, limit));
+        let put = self.reliable.as_mut().is_some_and(|reliable| reliable.queue.put(now, message, limit));
         if let Some(link) = self.link.as_mut().filter(|_| put) {
             link.traffic.messages_out += 1;
         }
@@ -246,7 +246,7 @@ impl Peer {
         self.put_ahead(unsent, frame::BEST_EFFORT, bytes)
     }
 
-    /// Queues a message that overtakes the outbox. Returns false if the link is down, full or muted.
+    /// Queues a message that overtakes the send queue. Returns false if the link is down, full or muted.
     pub(super) fn put_urgent(&mut self, now: Time, unsent: usize, message: &LinkMessage) -> bool {
         let link = self.link.as_ref().filter(|link| !link.muted);
         let mut body = BytesMut::new();
@@ -273,7 +273,7 @@ impl Peer {
         match &mut self.reliable {
             Some(reliable) => {
                 reliable.inbox.reconnected();
-                link.start = Some(reliable.outbox.resume(delivered)?);
+                link.start = Some(reliable.queue.resume(delivered)?);
                 Ok(())
             }
             None if delivered > 0 => Err(LinkFault::Miscounted),
@@ -332,7 +332,7 @@ impl Peer {
             }
             link.put_control_frames(now, ours);
             if let Some(reliable) = reliable.as_mut().filter(|reliable| reliable.inbox.has_unacked()) {
-                if link.control.len() > 0 || reliable.outbox.is_waiting() || reliable.inbox.is_ack_due(now) {
+                if link.control.len() > 0 || reliable.queue.is_waiting() || reliable.inbox.is_ack_due(now) {
                     frame::put_numbers(&mut link.control.tail, ACK, &[reliable.inbox.acknowledge()]);
                 } else {
                     reliable.inbox.ack_at.get_or_insert(now + ACK_DELAY);
@@ -345,7 +345,7 @@ impl Peer {
         // Control frames are appended to the buffer of the reliable messages, unless they include `START`, which must
         // come first.
         let together = reliable.as_mut().filter(|_| !starts && link.can_send_reliable(conn));
-        if let Some(whole) = together.and_then(|reliable| reliable.outbox.next_with(&link.control.tail)) {
+        if let Some(whole) = together.and_then(|reliable| reliable.queue.next_with(&link.control.tail)) {
             link.control.tail.clear();
             let bytes = conn.send(id, whole, out);
             sent += link.on_reliable_sent(now, bytes, conn, out);
@@ -355,7 +355,7 @@ impl Peer {
         sent += link.on_reliable_sent(now, 0, conn, out);
         let part_bytes = link.window.part_bytes();
         while link.can_send_reliable(conn)
-            && let Some((frames, payload)) = reliable.as_mut().and_then(|reliable| reliable.outbox.next(part_bytes))
+            && let Some((frames, payload)) = reliable.as_mut().and_then(|reliable| reliable.queue.next(part_bytes))
         {
             let bytes = conn.send(id, frames, out) + conn.send(id, payload, out);
             sent += link.on_reliable_sent(now, bytes, conn, out);

@@ -59,7 +59,7 @@ impl PeerLinks {
                 messages_out: link.traffic.messages_out,
                 round_trip: link.round_trip,
             }),
-            unacknowledged: peer.reliable.as_ref().map_or(0, |reliable| reliable.outbox.unacknowledged()),
+            unacknowledged: peer.reliable.as_ref().map_or(0, |reliable| reliable.queue.unacknowledged()),
         })
     }
 

@@ -1,7 +1,7 @@
 //! A send window that limits the reliable messages in flight on a link, so that they delay heartbeats only briefly.
 //!
 //! Bytes that were written cannot be overtaken, whether they wait in the kernel, in a proxy or in a router. So the
-//! sender keeps only as much in flight as the link delivers within a target delay, and the rest stays in the outbox. It
+//! sender keeps only as much in flight as the link delivers within a target delay, and the rest stays in the send queue. It
 //! measures the delivery rate with a ping after every quarter of the window: the pong confirms all bytes before the
 //! ping.
 

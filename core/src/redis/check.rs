@@ -95,7 +95,7 @@ impl Check {
             };
         }
         let mut has_failed = now >= self.deadline + time_for_dead_servers(link);
-        for (_, message) in link.take_outbox() {
+        for (_, message) in link.take_outgoing() {
             let (step, request) = match (message, self.step) {
                 (EngineMessage::Connected(true), Step::Connection) => {
                     if let Some(denial) = denial(link) {

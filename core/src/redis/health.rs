@@ -27,7 +27,7 @@ impl HealthReporter {
         let refusals = cx.topology.take_refusals();
         if health != self.reported || refusals != Refusals::default() {
             self.reported = health;
-            cx.outbox.send(FIRST_SHARD, EngineMessage::Health(health, refusals));
+            cx.outgoing.send(FIRST_SHARD, EngineMessage::Health(health, refusals));
         }
     }
 }

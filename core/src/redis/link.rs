@@ -205,13 +205,13 @@ impl Link {
                 self.parts.wildcards.read(cx, shard, &namespace, ticket, read)
             }
             Content::Positions(name, request) => self.parts.positions.push(cx, shard, name, request),
-            Content::Credit(bytes) => cx.outbox.credit(shard, bytes),
+            Content::Credit(bytes) => cx.outgoing.credit(shard, bytes),
             Content::Rows(request) => self.parts.rows.push(cx, shard, request),
             Content::Define(request) => self.parts.definitions.push(cx, Queued { shard, since: now, request }),
             Content::Backlog(feed, request) => {
                 if let Some(gaps) = cx.late_feeds.take_gaps(feed) {
                     let page = BacklogMessage::Page(cx.next_serial(), gaps);
-                    cx.outbox.send(shard, EngineMessage::Backlog(feed, page));
+                    cx.outgoing.send(shard, EngineMessage::Backlog(feed, page));
                 }
                 self.parts.marks.push(cx, shard, feed, request);
             }
@@ -247,20 +247,20 @@ impl Link {
     /// Returns the messages for the shards, in order. Pass each as [`Input::Peer`](crate::input::Input::Peer), with the shard
     /// itself as the peer.
     pub fn take_messages(&mut self) -> Vec<(ShardId, PeerMessage)> {
-        self.take_outbox()
+        self.take_outgoing()
             .into_iter()
             .map(|(shard, message)| (shard, PeerMessage(Message::Engine(Box::new(message)))))
             .collect()
     }
 
-    pub(super) fn take_outbox(&mut self) -> Vec<(ShardId, EngineMessage)> {
+    pub(super) fn take_outgoing(&mut self) -> Vec<(ShardId, EngineMessage)> {
         if self.is_connected != self.cx.topology.is_connected() {
             self.is_connected = !self.is_connected;
-            self.cx.outbox.send(FIRST_SHARD, EngineMessage::Connected(self.is_connected));
+            self.cx.outgoing.send(FIRST_SHARD, EngineMessage::Connected(self.is_connected));
         }
-        self.revocations.list().flush(&mut self.cx.outbox);
+        self.revocations.list().flush(&mut self.cx.outgoing);
         self.parts.rows.flush(&mut self.cx);
-        let messages = self.cx.outbox.take();
+        let messages = self.cx.outgoing.take();
         self.withholding.release(&mut self.cx, &self.revocations, messages)
     }
 

@@ -49,5 +49,5 @@ pub(crate) use shard_request::{
     ASKS_PER_ACCOUNT, Append, Ask, BacklogRequest, Content, Define, Erase, FeedHistory, History, Open, Read, Revoke,
     RowChange, RowsRequest,
 };
-pub(crate) use state::outbox::CREDIT_STEP;
+pub(crate) use state::shard_queue::CREDIT_STEP;
 pub use wire::scripts::{Call, Push, Reply};

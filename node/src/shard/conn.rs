@@ -12,7 +12,7 @@ use crate::net::http2::Protocol;
 use crate::net::socket_stats;
 use crate::net::tcp;
 use crate::net::watch::Watched;
-use crate::shard::outbox::PendingWrite;
+use crate::shard::coalescer::PendingWrite;
 use crate::shard::write_queue::DeferState;
 
 /// A connection of a shard.
@@ -22,7 +22,7 @@ pub struct Conn<W> {
     pub watched: W,
     /// The output queue and the TLS state.
     pub line: Line,
-    /// The connection's state in the outbox.
+    /// The connection's state in the coalescer.
     pub waiting: PendingWrite,
     /// Whether the peer is another node.
     pub is_link: bool,

@@ -24,12 +24,12 @@ use crate::services::thread::Handle;
 use crate::services::usage::Meter;
 use crate::shard::backlogs::Backlogs;
 use crate::shard::balance::assign;
+use crate::shard::coalescer::Coalescer;
 use crate::shard::conn::Conn;
 use crate::shard::connector::Connector;
 use crate::shard::conns::Conns;
 use crate::shard::envelope::Envelope;
 use crate::shard::mesh::{Mesh, ShardQueue};
-use crate::shard::outbox::Outbox;
 use crate::shard::storage::LazyStorage;
 
 /// The I/O resources of one shard, and its implementation of [`Host`].
@@ -37,7 +37,7 @@ pub struct ShardIo<W> {
     /// The shard's connections.
     pub conns: Conns<Conn<W>>,
     /// The connections that have output to write.
-    pub outbox: Outbox,
+    pub coalescer: Coalescer,
     /// Connections that were resumed and have input buffered from their pause.
     pub resumed: Vec<ConnId>,
     /// The unsent output of blocked clients.
@@ -86,7 +86,7 @@ impl<W: Watched> ShardIo<W> {
             http2: Http2::default(),
             connector: Connector::new(),
             memory: Memory::default(),
-            outbox: Outbox::default(),
+            coalescer: Coalescer::default(),
             resumed: Vec::new(),
             listening: true,
             stopped: 0,
@@ -116,7 +116,7 @@ impl<W: Watched> ShardIo<W> {
     /// Schedules a write of a socket.
     pub fn schedule_write(&mut self, id: ConnId) {
         if let Some(conn) = self.conns.get(id) {
-            self.outbox.add(id, &mut conn.waiting, 0, conn.is_link);
+            self.coalescer.add(id, &mut conn.waiting, 0, conn.is_link);
         }
     }
 
@@ -138,7 +138,7 @@ impl<W: Watched> ShardIo<W> {
         if let Some(socket) = self.http2.update(id, |stream| change(stream, &mut self.backlog))
             && let Some(conn) = self.conns.get(socket)
         {
-            self.outbox.add(socket, &mut conn.waiting, bytes, false);
+            self.coalescer.add(socket, &mut conn.waiting, bytes, false);
         }
     }
 
@@ -216,7 +216,7 @@ impl<W: Watched> ShardIo<W> {
 impl<W: Watched> Host for ShardIo<W> {
     fn send(&mut self, id: ConnId, bytes: Bytes) {
         if let Some(conn) = self.conns.get(id) {
-            self.outbox.add(id, &mut conn.waiting, bytes.len(), conn.is_link);
+            self.coalescer.add(id, &mut conn.waiting, bytes.len(), conn.is_link);
             if conn.is_link {
                 conn.line.push(bytes);
             } else {

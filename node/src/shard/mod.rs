@@ -5,6 +5,7 @@
 
 pub mod backlogs;
 pub mod balance;
+pub mod coalescer;
 pub mod conn;
 mod connector;
 pub mod conns;
@@ -12,7 +13,6 @@ pub mod driver;
 pub mod envelope;
 pub mod io;
 pub mod mesh;
-pub mod outbox;
 pub(crate) mod storage;
 #[cfg(target_os = "linux")]
 pub mod timer;

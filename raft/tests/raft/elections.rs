@@ -24,10 +24,10 @@ fn e1_entries_of_earlier_terms_are_not_committed_by_counting() {
     group.cut_both(1, 5);
     let _ = group.step(1, Input::Campaign);
     while group.status(1).role != Role::Leader {
-        let message = group.outbox.pop_front().unwrap();
+        let message = group.in_transit.pop_front().unwrap();
         let _ = group.deliver(message);
     }
-    group.outbox.clear();
+    group.in_transit.clear();
     let term = group.status(1).term;
     for peer in [2, 3, 4] {
         let ack = group.message(peer, 1, term, Body::Appended { index: 2 });
@@ -129,16 +129,16 @@ fn e6_a_vote_is_durable_before_it_is_given() {
     let ask = |transfer| Body::Vote { last_index: 9, last_term: 1, transfer, committed: EntryId::default() };
     let vote = group.message(1, 2, 2, ask(false));
     group.deliver(vote).unwrap();
-    assert!(group.outbox.is_empty());
+    assert!(group.in_transit.is_empty());
     let record = group.node(2).disk.queue.back().cloned().unwrap();
     assert_eq!(record.hard, Some(HardState { term: 2, vote: Some(id(1)), commit: 1 }));
     assert!(record.sync);
     group.sync(2);
-    assert_eq!(group.outbox.pop_front().unwrap().body, Body::VoteReply { granted: true });
+    assert_eq!(group.in_transit.pop_front().unwrap().body, Body::VoteReply { granted: true });
     group.restart(2);
     let other = group.message(3, 2, 2, ask(false));
     group.deliver(other).unwrap();
-    assert_eq!(group.outbox.pop_front().unwrap().body, Body::VoteReply { granted: false }, "one vote in a term");
+    assert_eq!(group.in_transit.pop_front().unwrap().body, Body::VoteReply { granted: false }, "one vote in a term");
 }
 
 /// A candidate's own vote counts only once it is durable.
@@ -165,10 +165,10 @@ fn e6_a_candidate_requests_votes_once_its_own_is_durable() {
     group.deliver(append).unwrap();
     let _ = group.step(1, Input::Campaign);
     assert_eq!(group.status(1).role, Role::Candidate);
-    assert!(group.outbox.is_empty(), "neither the entry nor the vote is durable");
+    assert!(group.in_transit.is_empty(), "neither the entry nor the vote is durable");
     group.sync(1);
     let asked =
-        group.outbox.iter().filter(|m| matches!(m.body, Body::Vote { last_index: 2, last_term: 2, .. })).count();
+        group.in_transit.iter().filter(|m| matches!(m.body, Body::Vote { last_index: 2, last_term: 2, .. })).count();
     assert_eq!(asked, 2);
 }
 
@@ -181,7 +181,7 @@ fn e6_a_vote_survives_stepping_down_in_its_term() {
     let heartbeat = group.message(2, 1, term, Body::Heartbeat { commit: 0, round: 1 });
     group.deliver(heartbeat).unwrap();
     assert_eq!((group.status(1).role, group.status(1).vote), (Role::Follower, Some(id(1))));
-    group.outbox.clear();
+    group.in_transit.clear();
     let _ = group.step(1, Input::ForgetLeader);
     let vote = group.message(
         3,
@@ -190,7 +190,7 @@ fn e6_a_vote_survives_stepping_down_in_its_term() {
         Body::Vote { last_index: 9, last_term: 1, transfer: true, committed: EntryId::default() },
     );
     group.deliver(vote).unwrap();
-    assert_eq!(group.outbox.pop_front().unwrap().body, Body::VoteReply { granted: false });
+    assert_eq!(group.in_transit.pop_front().unwrap().body, Body::VoteReply { granted: false });
 }
 
 /// A leader ignores late vote responses and requests to campaign.

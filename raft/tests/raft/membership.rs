@@ -26,10 +26,10 @@ fn m1_no_change_before_an_entry_of_the_leaders_term_is_committed() {
     }
     let _ = group.step(2, Input::Campaign);
     while group.status(2).role != Role::Leader {
-        let message = group.outbox.pop_front().unwrap();
+        let message = group.in_transit.pop_front().unwrap();
         let _ = group.deliver(message);
     }
-    group.outbox.clear();
+    group.in_transit.clear();
     assert_eq!(group.change(2, ChangeKind::Remove, 1), refused(ConfRefusal::Pending { until: 3 }));
     assert!(!group.status(2).conf_settled);
     group.advance(HEARTBEAT * 3);
@@ -144,7 +144,7 @@ fn m4_a_learner_votes_when_asked() {
     let vote = Body::Vote { last_index: 99, last_term: 9, transfer: true, committed: EntryId::default() };
     let vote = group.message(2, 3, 9, vote);
     group.deliver(vote).unwrap();
-    assert_eq!(group.outbox.pop_front().unwrap().body, Body::VoteReply { granted: true });
+    assert_eq!(group.in_transit.pop_front().unwrap().body, Body::VoteReply { granted: true });
 }
 
 /// A learner never campaigns: not on a timeout, on `Input::Campaign` or on `TimeoutNow`.
@@ -264,9 +264,9 @@ fn m6_a_removed_node_does_not_lock_the_group() {
     let change = group.take(|m| matches!(&m.body, Body::Append { entries, .. } if entries.len() == 1)).unwrap();
     group.deliver(change).unwrap();
     let response = group.take(|m| m.to == id(1) && matches!(m.body, Body::Appended { .. })).unwrap();
-    group.outbox.clear();
+    group.in_transit.clear();
     group.deliver(response).unwrap();
-    group.outbox.clear();
+    group.in_transit.clear();
     assert!(group.status(1).last_index > group.status(2).last_index);
     assert_eq!((group.status(1).conf.voters.clone(), group.status(2).conf.voters.len()), (ids([2]), 2));
     group.advance(ELECTION * 10);
@@ -329,18 +329,18 @@ fn m4_a_learner_learns_of_its_promotion_from_a_vote_request() {
     let change = group.status(1).last_index - 1;
     let appends: Vec<Message> = std::iter::from_fn(|| group.take(|m| m.to == id(3))).collect();
     let to_2 = group.take(|m| m.to == id(2)).unwrap();
-    group.outbox.clear();
+    group.in_transit.clear();
     for append in appends.into_iter().chain([to_2]) {
         group.deliver(append).unwrap();
     }
     let response = group.take(|m| m.from == id(2)).unwrap();
-    group.outbox.clear();
+    group.in_transit.clear();
     group.deliver(response).unwrap();
     assert_eq!(group.status(1).commit, change);
-    group.outbox.clear();
+    group.in_transit.clear();
     let beat = group.message(1, 2, group.status(1).term, Body::Heartbeat { commit: change, round: 9 });
     group.deliver(beat).unwrap();
-    group.outbox.clear();
+    group.in_transit.clear();
     let (knows, promoted) = (group.status(2), group.status(3));
     assert_eq!((knows.last_index, knows.commit, knows.conf.voters), (change, change, ids([1, 2, 3])));
     assert_eq!((promoted.last_index, promoted.commit, promoted.conf.learners), (change + 1, change - 1, ids([3])));

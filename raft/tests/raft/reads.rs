@@ -28,7 +28,7 @@ fn l1_a_read_waits_for_the_first_commit_of_the_term() {
     let mut group = Group::new(3);
     let _ = group.step(1, Input::Campaign);
     while group.status(1).role != Role::Leader {
-        let message = group.outbox.pop_front().unwrap();
+        let message = group.in_transit.pop_front().unwrap();
         let _ = group.deliver(message);
     }
     group.step(1, read(1)).unwrap();
@@ -62,11 +62,11 @@ fn l2_a_late_heartbeat_response_confirms_no_later_read() {
     let mut group = Group::led(3);
     group.advance(HEARTBEAT);
     group.step(1, read(7)).unwrap();
-    let beats: Vec<Message> = group.outbox.drain(..).filter(|m| matches!(m.body, Body::Heartbeat { .. })).collect();
+    let beats: Vec<Message> = group.in_transit.drain(..).filter(|m| matches!(m.body, Body::Heartbeat { .. })).collect();
     let mut echoes = Vec::new();
     for beat in beats {
         group.deliver(beat).unwrap();
-        echoes.extend(group.outbox.drain(..));
+        echoes.extend(group.in_transit.drain(..));
     }
     assert_eq!(echoes.len(), 2);
     group.deliver(echoes[0].clone()).unwrap();
@@ -93,7 +93,7 @@ fn reads_share_a_round_and_followers_forward_them() {
         group.node(1).raft.step(now, read(token)).unwrap();
     }
     group.flush(1);
-    assert_eq!(group.outbox.len(), 2);
+    assert_eq!(group.in_transit.len(), 2);
     group.step(2, read(500)).unwrap();
     group.settle();
     assert_eq!(reads(&mut group, 1).len(), 100);
@@ -194,7 +194,7 @@ fn l3_a_lease_ends_before_another_leader_can_be_elected() {
     let mut group = leased();
     group.step(1, read(1)).unwrap();
     assert_eq!(reads(&mut group, 1).len(), 1, "served without a round");
-    group.outbox.clear();
+    group.in_transit.clear();
     group.isolate(1);
     let (mut served, begin) = (1, group.now);
     let mut token = 2;
@@ -275,7 +275,7 @@ fn l4_the_target_is_caught_up_first() {
     }
     group.settle();
     group.step(1, Input::TransferLeader { to: id(3) }).unwrap();
-    assert!(!group.outbox.iter().any(|message| message.body == Body::TimeoutNow));
+    assert!(!group.in_transit.iter().any(|message| message.body == Body::TimeoutNow));
     group.heal();
     group.advance(HEARTBEAT * 2);
     assert_eq!(group.leaders(), [3]);
@@ -308,7 +308,7 @@ fn s1_a_snapshot_over_a_conflicting_tail_discards_the_log() {
     group.deliver(snapshot).unwrap();
     let status = group.status(3);
     assert_eq!((status.first_index, status.last_index, status.commit, status.applied), (6, 5, 5, 5));
-    assert_eq!(group.outbox.pop_front().unwrap().body, Body::Appended { index: 5 });
+    assert_eq!(group.in_transit.pop_front().unwrap().body, Body::Appended { index: 5 });
 }
 
 /// A snapshot that matches the log keeps the entries after it.
@@ -378,9 +378,9 @@ fn s3_a_snapshot_does_not_race_with_an_apply_in_progress() {
     let (term, handed) = (group.status(3).term, group.status(3).applying);
     let meta = Box::new(SnapshotMeta { index: 20, term, conf: Conf::of_voters(ids(1..=3)) });
     let snapshot = group.message(1, 3, term, Body::Snapshot { meta });
-    group.outbox.clear();
+    group.in_transit.clear();
     group.deliver(snapshot).unwrap();
-    assert!(group.outbox.is_empty(), "not durable yet");
+    assert!(group.in_transit.is_empty(), "not durable yet");
     assert_eq!(group.step(3, Input::Campaign), Err(Ignored::NotNow));
     group.step(3, Input::Applied { index: handed }).unwrap();
     assert_eq!(group.status(3).applied, handed);

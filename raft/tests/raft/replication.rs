@@ -32,7 +32,7 @@ fn r1_a_repeated_append_does_not_truncate() {
         group.deliver(message).unwrap();
     }
     assert_eq!(group.status(1).last_index, 5);
-    let acks: Vec<Body> = group.outbox.iter().map(|message| message.body.clone()).collect();
+    let acks: Vec<Body> = group.in_transit.iter().map(|message| message.body.clone()).collect();
     assert_eq!(acks, [5, 2, 2].map(|index| Body::Appended { index }), "each response covers only its own append");
 }
 
@@ -49,7 +49,7 @@ fn r2_an_append_below_the_snapshot_is_no_conflict() {
     assert_eq!(group.status(2).first_index, 8);
     let old = group.message(1, 2, group.status(1).term, append(2, 2, 7, &[2, 2]));
     group.deliver(old).unwrap();
-    assert_eq!(group.outbox.pop_front().unwrap().body, Body::Appended { index: 7 });
+    assert_eq!(group.in_transit.pop_front().unwrap().body, Body::Appended { index: 7 });
     assert_eq!(group.status(2).last_index, 7);
 }
 
@@ -144,8 +144,8 @@ fn r5_a_node_with_a_wiped_disk_is_refused() {
 /// Returns the last acknowledgement of its old incarnation, undelivered.
 fn replaced(group: &mut Group, named: Incarnation) -> Message {
     group.propose(1, "a").unwrap();
-    let late = group.outbox.iter().position(|m| m.to == id(3)).unwrap();
-    let append = group.outbox.remove(late).unwrap();
+    let late = group.in_transit.iter().position(|m| m.to == id(3)).unwrap();
+    let append = group.in_transit.remove(late).unwrap();
     group.deliver(append).unwrap();
     let late = group.take(|m| m.from == id(3) && matches!(m.body, Body::Appended { .. })).unwrap();
     group.settle();
@@ -277,7 +277,7 @@ fn r6_many_conflicts_are_found_in_few_steps() {
     let mut refusals = 0;
     group.now = group.now + HEARTBEAT;
     group.step(1, Input::Timeout).unwrap();
-    while let Some(message) = group.outbox.pop_front() {
+    while let Some(message) = group.in_transit.pop_front() {
         refusals += u32::from(matches!(message.body, Body::Rejected { .. }));
         let _ = group.deliver(message);
     }
@@ -401,7 +401,10 @@ fn a_leader_replicates_in_parallel_with_its_own_write() {
     group.node(1).auto_sync = false;
     group.cut_both(1, 3);
     group.propose(1, "x").unwrap();
-    assert!(group.outbox.iter().any(|message| matches!(message.body, Body::Append { .. })), "sent before the write");
+    assert!(
+        group.in_transit.iter().any(|message| matches!(message.body, Body::Append { .. })),
+        "sent before the write"
+    );
     group.settle();
     let last = group.status(1).last_index;
     assert_eq!(group.status(1).commit, last - 1, "one of two");
@@ -417,7 +420,7 @@ fn d3_a_failed_write_is_terminal() {
     group.propose(1, "x").unwrap();
     let record = group.node(1).disk.queue.back().unwrap().id;
     group.node(1).events.clear();
-    group.outbox.clear();
+    group.in_transit.clear();
     group.step(1, Input::PersistFailed { record }).unwrap();
     let ticket = Ticket(u64::from(b'x'));
     let expected_events = [Action::Dropped { ticket, reason: DropReason::Stopped }, Action::Fatal(Fatal::WriteFailed)];
@@ -425,7 +428,7 @@ fn d3_a_failed_write_is_terminal() {
     assert_eq!(group.step(1, Input::Persisted { record }), Err(Ignored::Stopped));
     assert_eq!(group.propose(1, "y"), Err(Ignored::Stopped));
     assert_eq!(group.node(1).raft.deadline(), None);
-    assert!(group.outbox.is_empty());
+    assert!(group.in_transit.is_empty());
     assert_eq!(group.node(1).events.len(), 3, "the later proposal is dropped too: {:?}", group.node(1).events);
     group.advance(ELECTION * 5);
     assert_eq!(group.leaders().len() - usize::from(group.leaders().contains(&1)), 1, "the other nodes elect a leader");
@@ -439,13 +442,13 @@ fn d4_no_acknowledgement_above_what_is_durable() {
     for body in [append(1, 1, 1, &[2, 2]), append(1, 1, 1, &[2, 2]), append(3, 2, 3, &[])] {
         let message = group.message(2, 1, 2, body);
         group.deliver(message).unwrap();
-        assert!(group.outbox.is_empty(), "nothing is durable yet");
+        assert!(group.in_transit.is_empty(), "nothing is durable yet");
     }
     let first = group.node(1).disk.queue.front().unwrap().id;
     let now = group.now;
     group.node(1).raft.step(now, Input::Persisted { record: first }).unwrap();
     group.flush(1);
-    assert_eq!(group.outbox.len(), 3);
+    assert_eq!(group.in_transit.len(), 3);
 }
 
 /// D5: it is harmless if a crash lowers the commit index, even below the applied index.
@@ -649,16 +652,16 @@ fn rejections_on_a_reordering_link_do_not_multiply_messages() {
     for _ in 0..1000 {
         group.propose(1, "x").unwrap();
     }
-    group.outbox.clear();
+    group.in_transit.clear();
     group.heal();
     group.step(1, Input::Unreachable { peer: id(2) }).unwrap();
     group.now = group.now + HEARTBEAT;
     group.step(1, Input::Timeout).unwrap();
     // Deliver the messages in a deterministic, scrambled order.
     let mut delivered = 0;
-    while !group.outbox.is_empty() {
-        let at = (delivered * 7_919) % group.outbox.len();
-        let message = group.outbox.remove(at).unwrap();
+    while !group.in_transit.is_empty() {
+        let at = (delivered * 7_919) % group.in_transit.len();
+        let message = group.in_transit.remove(at).unwrap();
         let _ = group.deliver(message);
         delivered += 1;
         assert!(delivered < 60_000, "{:?}", group.status(1).progress.get(id(2)));
@@ -785,9 +788,9 @@ fn a_stalled_disk_holds_no_more_than_the_limit() {
         let message = group.message(2, 1, 2, append(1, 1, 1, &[2]));
         group.deliver(message).unwrap();
     }
-    assert_eq!((group.status(1).messages_held, group.outbox.len()), (10, 0));
+    assert_eq!((group.status(1).messages_held, group.in_transit.len()), (10, 0));
     group.sync(1);
-    assert_eq!(group.outbox.len(), 10);
+    assert_eq!(group.in_transit.len(), 10);
 }
 
 /// In-memory nodes that apply immediately agree without any writes or reports. Only a snapshot, which replaces the

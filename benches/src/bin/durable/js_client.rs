@@ -9,8 +9,8 @@ use wrs_benches::load::shipped::{self, Keys};
 
 use crate::driver::{Client, Messages, number, unexpected};
 
-/// The state of a channel while it has messages in flight, as in `clients/js/src/outbox.js`.
-struct Outbox {
+/// The state of a channel while it has messages in flight, as in `clients/js/src/send-queue.js`.
+struct SendQueue {
     keys: Keys,
     pipeline: u64,
     in_flight: u64,
@@ -20,8 +20,8 @@ pub(crate) struct JsClient {
     channels: Arc<[String]>,
     messages: Messages,
     /// By the index of their channel.
-    outboxes: HashMap<usize, Outbox>,
-    /// The publishers that no outbox has borrowed.
+    queues: HashMap<usize, SendQueue>,
+    /// The publishers that no send queue has borrowed.
     idle_keys: Vec<Keys>,
     /// The channel of each operation in flight, by its id.
     pending: HashMap<usize, usize>,
@@ -33,7 +33,7 @@ impl JsClient {
         JsClient {
             channels,
             messages: Messages::new(seed),
-            outboxes: HashMap::new(),
+            queues: HashMap::new(),
             idle_keys: Vec::new(),
             pending: HashMap::new(),
             last_id: 0,
@@ -47,10 +47,10 @@ impl JsClient {
         let digits = fields.get(fields.windows(ID.len()).position(|window| window == ID)? + ID.len()..)?;
         let id = number(digits.split(|byte| !byte.is_ascii_digit()).next()?)?;
         let channel = self.pending.remove(&id)?;
-        let outbox = self.outboxes.get_mut(&channel)?;
-        outbox.in_flight -= 1;
-        if outbox.in_flight == 0 {
-            self.idle_keys.push(self.outboxes.remove(&channel)?.keys);
+        let queue = self.queues.get_mut(&channel)?;
+        queue.in_flight -= 1;
+        if queue.in_flight == 0 {
+            self.idle_keys.push(self.queues.remove(&channel)?.keys);
         }
         Some(())
     }
@@ -62,14 +62,14 @@ impl Client for JsClient {
         let id = self.last_id as u64;
         let channel = self.messages.channel(self.channels.len());
         self.pending.insert(self.last_id, channel);
-        let outbox = self.outboxes.entry(channel).or_insert_with(|| {
+        let queue = self.queues.entry(channel).or_insert_with(|| {
             let keys = self.idle_keys.pop().unwrap_or_else(|| Keys::new(1));
-            Outbox { keys, pipeline: id, in_flight: 0 }
+            SendQueue { keys, pipeline: id, in_flight: 0 }
         });
-        let key = outbox.keys.next_key_after(outbox.in_flight);
-        outbox.in_flight += 1;
+        let key = queue.keys.next_key_after(queue.in_flight);
+        queue.in_flight += 1;
         let name = self.channels.get(channel).map_or("", String::as_str);
-        frame::text(&shipped::operation(name, self.messages.payload(), Some(&key), outbox.pipeline, id), out);
+        frame::text(&shipped::operation(name, self.messages.payload(), Some(&key), queue.pipeline, id), out);
     }
 
     fn parse(&mut self, input: &[u8], _: &mut Vec<u8>) -> io::Result<(usize, u64)> {

@@ -12,7 +12,7 @@ const BYTES_PER_SECOND = 40_000;
 const BURST_BYTES = 60_000;
 // Many large drafts at once exceed the rate instead of falling further behind.
 const PAUSE_MS_MAX = 2_000;
-// The held versions enter the stream's outbox at once, so they must fit into it.
+// The held versions enter the stream's buffer at once, so they must fit into it.
 const HELD_BYTES_MAX = 1024 * 1024;
 // A step can be reset, and the next step can use the same ids for its calls.
 const BOUNDARY = /^(finish|(start|finish|reset)-step)$/;

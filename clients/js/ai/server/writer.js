@@ -90,13 +90,13 @@ export class Writer {
   async #copyChunks(throttle, sender, signal) {
     if (signal.aborted) return INTERRUPTED;
     // A stream sends one message per round trip, so their size limits its speed.
-    sender.add((outbox) => outbox.allowEventBytes(this.#settings.maxChunkBytes));
+    sender.add((buffer) => buffer.allowEventBytes(this.#settings.maxChunkBytes));
     this.#add(throttle, { type: 'start' });
     const result = await this.#settings.run({ ...structuredClone(this.#input), signal });
     /** @type {Ending} */
     let ending = COMPLETE;
     for await (const chunk of 'toUIMessageStream' in result ? result.toUIMessageStream() : result) {
-      // A model that is faster than the connection to wrs has to wait, or the outbox would overflow.
+      // A model that is faster than the connection to wrs has to wait, or the buffer would overflow.
       await sender.waitForRoom();
       if (signal.aborted) break;
       // A tab can send again as soon as it sees an error, so errors wait for the save.

@@ -6,7 +6,7 @@ import { cleanToken } from '../endpoint.js';
 import { CLOSED, LOST, NO_RECEIPT, errorOf, isFailure, isRefusal, messageOf } from '../errors.js';
 import { fireUnlessClosed } from '../events.js';
 import { CONNECT_TIMEOUT_MS } from '../link.js';
-import { RETRY_MS_MAX } from '../outbox.js';
+import { RETRY_MS_MAX } from '../send-queue.js';
 import { decode } from '../payload.js';
 import { TokenSource } from './token-source.js';
 

@@ -1,16 +1,16 @@
-// The publishing half of a `Connection`. It encodes messages, and keeps one `Outbox` per channel.
+// The publishing half of a `Connection`. It encodes messages, and keeps one `SendQueue` per channel.
 import { cleanToken } from '../endpoint.js';
 import { errorOf, isFailure } from '../errors.js';
-import { Outbox, RETRY_MS_MAX, checkQueueSize, newSequencer } from '../outbox.js';
+import { SendQueue, RETRY_MS_MAX, checkQueueSize, newSequencer } from '../send-queue.js';
 import { encode, sizeOf, toPayload } from '../payload.js';
 import { checkSegment } from '../segments.js';
 
 /** @import { Fields } from '../internal.js' */
 
 export class Producer {
-  /** By channel, while it has messages to publish. @type {Map<string, Outbox<Fields>>} */
-  #outboxes = new Map();
-  /** Those that no outbox is using. The last one is reused first, so that the server needs few records. @type {import('../internal.js').Sequencer[]} */
+  /** By channel, while it has messages to publish. @type {Map<string, SendQueue<Fields>>} */
+  #queues = new Map();
+  /** Those that no send queue is using. The last one is reused first, so that the server needs few records. @type {import('../internal.js').Sequencer[]} */
   #sequencers = [];
   /** Settles once the last message is encoded. Reading a `Blob` takes time, and later messages must not overtake it. */
   #encoding = Promise.resolve({});
@@ -94,15 +94,15 @@ export class Producer {
         },
       };
       const onSettled = subscription?.echo === false ? subscription.skip(message) : null;
-      (this.#outboxes.get(channel) ?? this.#addOutbox(channel)).add(message);
+      (this.#queues.get(channel) ?? this.#addQueue(channel)).add(message);
     });
   }
 
   /** @param {string} channel */
-  #addOutbox(channel) {
+  #addQueue(channel) {
     const sequencer = this.#sequencers.pop() ?? newSequencer();
-    /** @type {Outbox<Fields>} */
-    const outbox = new Outbox({
+    /** @type {SendQueue<Fields>} */
+    const queue = new SendQueue({
       sequencer,
       link: this.#session.link,
       publisher: this.#session.transport,
@@ -111,11 +111,11 @@ export class Producer {
       needsToken: (status, operation) => this.#auth.needsToken(status, operation),
       logIn: () => this.#auth.logIn(),
       onEmpty: () => {
-        this.#outboxes.delete(channel);
+        this.#queues.delete(channel);
         this.#sequencers.push(sequencer);
       },
     });
-    this.#outboxes.set(channel, outbox);
-    return outbox;
+    this.#queues.set(channel, queue);
+    return queue;
   }
 }

@@ -4,7 +4,7 @@ import { EchoFilter } from '../echo-filter.js';
 import { cleanToken } from '../endpoint.js';
 import { CLOSING, CONNECTING, ENDED, Emitter, fire } from '../events.js';
 import { Inbox } from '../inbox.js';
-import { isPublished } from '../outbox.js';
+import { isPublished } from '../send-queue.js';
 import { decode } from '../payload.js';
 import { OwnState } from './own-state.js';
 import { Presence } from './presence.js';

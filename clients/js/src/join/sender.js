@@ -1,7 +1,7 @@
 // The sending half of a `Channel`. It uses the WebSocket if no receipt is needed, and otherwise one HTTP request at a time.
 import { CLOSED, isFailure, isRefusal } from '../errors.js';
 import { CLOSING, fire } from '../events.js';
-import { Outbox, checkQueueSize, newSequencer } from '../outbox.js';
+import { SendQueue, checkQueueSize, newSequencer } from '../send-queue.js';
 import { sizeOf } from '../payload.js';
 import { Batch } from './batch.js';
 
@@ -22,7 +22,7 @@ const BATCH_MESSAGES_MAX = 1_000;
 
 export class Sender {
   #owner;
-  #outbox;
+  #queue;
   #unsentCount = 0;
   #unsentSize = 0;
   /** The request that is in flight or awaits a retry, and its first and last message. @type {{ batch: Batch, first: Message, last: Message } | null} */
@@ -40,7 +40,7 @@ export class Sender {
     const endIfClosing = () => {
       if (target.readyState === CLOSING) link.end();
     };
-    this.#outbox = new Outbox({
+    this.#queue = new SendQueue({
       sequencer: newSequencer(),
       link,
       publisher: () => link.active && publisher,
@@ -68,7 +68,7 @@ export class Sender {
     this.#unsentSize += size;
     /** @type {Message} */
     const message = { content, size, deadline: Infinity, settle: (result) => this.#settle(message, result) };
-    this.#outbox.add(message);
+    this.#queue.add(message);
   }
 
   /** The WebSocket, if messages may be sent on it. */

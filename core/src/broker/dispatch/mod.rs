@@ -71,13 +71,13 @@ impl Broker {
 
     #[inline]
     pub(crate) fn has_outgoing_link_messages(&self) -> bool {
-        !self.shared.router.outbox.is_empty()
+        !self.shared.router.to_nodes.is_empty()
     }
 
     /// On shard 0: the messages for other nodes.
     #[inline]
-    pub(crate) fn outbox(&mut self) -> &mut VecDeque<(NodeSession, LinkMessage)> {
-        &mut self.shared.router.outbox
+    pub(crate) fn to_nodes(&mut self) -> &mut VecDeque<(NodeSession, LinkMessage)> {
+        &mut self.shared.router.to_nodes
     }
 
     pub(crate) fn send_command(&mut self, cx: &mut Cx, shard: ShardId, command: NodeCommand) {

@@ -73,7 +73,7 @@ impl Broker {
             .copied()
             .filter(|node| *node != bus.node_session() && bus.members().node_of(*node).is_none())
             .collect();
-        bus.router.outbox.retain(|(to, _)| !ended.contains(to));
+        bus.router.to_nodes.retain(|(to, _)| !ended.contains(to));
         for node in &ended {
             // A node that is cut off keeps its clients for a while after its eviction.
             let lingers_for =

@@ -129,7 +129,7 @@ impl Broker {
         bus.common.known_nodes.clear();
         retired.add(std::mem::take(&mut bus.common.unreported).into_iter().map(drop));
         let router = &mut *bus.router;
-        router.outbox.clear();
+        router.to_nodes.clear();
         retired.add(router.table.take_entries());
         retired.add(router.encoder.take_labels());
         router.authority = Default::default();

@@ -134,7 +134,7 @@ pub(crate) struct Router {
     /// Peer messages that this shard has addressed to itself.
     pub(crate) inbox: VecDeque<Message>,
     /// Peer messages for other nodes. Used on shard 0 only.
-    pub(crate) outbox: VecDeque<(NodeSession, LinkMessage)>,
+    pub(crate) to_nodes: VecDeque<(NodeSession, LinkMessage)>,
     /// This shard's metrics.
     pub(crate) metrics: Metrics,
     /// Encodes batches for subscribers.
@@ -189,7 +189,7 @@ impl Router {
             pending_assignments: PendingAssignments::new(window, config.pending_assignments_max),
             outgoing: Outgoing::new(window / 4),
             inbox: VecDeque::new(),
-            outbox: VecDeque::new(),
+            to_nodes: VecDeque::new(),
             metrics: Metrics::default(),
             encoder: Encoder::new(),
             refused: Vec::new(),
@@ -704,7 +704,7 @@ impl Router {
         self.metrics.increase(Counter::PeerBytes, data.map_or(0, |bytes| bytes as u64));
         match peer {
             PeerId::Shard(peer) => out.emit(Effect::Forward { peer, message: PeerMessage::new(message) }),
-            PeerId::Node(node_session) => self.outbox.push_back((node_session, message)),
+            PeerId::Node(node_session) => self.to_nodes.push_back((node_session, message)),
         }
         if let (true, Some(conn)) = (full, source)
             && self.windows.pause(peer, conn)

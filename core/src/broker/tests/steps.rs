@@ -102,7 +102,7 @@ impl Rig {
 
     /// The parts of reports that were sent to a node, and whether more follow.
     fn reports(&self, to: NodeSession) -> impl Iterator<Item = (&Ledger, bool)> {
-        self.broker.shared.router.outbox.iter().filter_map(move |(node, message)| match message {
+        self.broker.shared.router.to_nodes.iter().filter_map(move |(node, message)| match message {
             LinkMessage::Reported { ledger, more, .. } if *node == to => Some((&**ledger, *more)),
             _ => None,
         })
@@ -126,7 +126,7 @@ impl Rig {
             LinkMessage::Read { channel, .. } => Some(*channel),
             _ => None,
         };
-        self.broker.shared.router.outbox.iter().filter_map(read).collect()
+        self.broker.shared.router.to_nodes.iter().filter_map(read).collect()
     }
 
     fn owned_by_other(&self, grants: &[Grant]) -> usize {
@@ -173,7 +173,7 @@ fn logs_are_reported_in_steps() {
         let count = |(_, message): &(NodeSession, LinkMessage)| {
             if let LinkMessage::Logs { logs: log_reports, .. } = message { log_reports.len() } else { 0 }
         };
-        rig.broker.shared.router.outbox.iter().map(count).sum()
+        rig.broker.shared.router.to_nodes.iter().map(count).sum()
     });
 }
 
@@ -302,7 +302,7 @@ fn a_handover_that_falls_behind_exceeds_its_window_unless_its_histories_are_larg
             rig.broker
                 .shared
                 .router
-                .outbox
+                .to_nodes
                 .iter()
                 .filter(|(_, sent)| matches!(sent, LinkMessage::LogChunk { .. }))
                 .count()
@@ -441,7 +441,7 @@ fn subscribers_that_arrive_between_epochs_get_their_first_pages_in_turns_on_a_qu
     rig.iterations_until(|rig| rig.broker.step_timer.is_none());
     let mut admitted = 0;
     rig.finish_in_steps(grants.len(), |rig, _| {
-        for (_, message) in std::mem::take(rig.broker.outbox()) {
+        for (_, message) in std::mem::take(rig.broker.to_nodes()) {
             if let LinkMessage::Read { channel, epoch, request } = message {
                 let log = history::HistoryLog::new(LogId::of_bits(1));
                 let page = Box::new(log.page(request.ticket, &request.wanted, 0, rig.now));
@@ -458,9 +458,9 @@ fn a_wake_up_crosses_a_link() {
     let mut rig = Rig::new(2);
     let channel = rig.create(Pattern::PubSub, None, HISTORY).channel();
     rig.receive(OTHER, LinkMessage::Interest { channel });
-    rig.broker.outbox().clear();
+    rig.broker.to_nodes().clear();
     rig.command(NodeCommand::FirstBatch(channel));
-    let ((_, message), mut bytes) = (rig.broker.outbox().pop_front().unwrap(), bytes::BytesMut::new());
+    let ((_, message), mut bytes) = (rig.broker.to_nodes().pop_front().unwrap(), bytes::BytesMut::new());
     assert_eq!(message.encode(Time::ZERO, &mut bytes).unwrap().bytes(), 0);
     assert_eq!(LinkMessage::decode(bytes.freeze(), Time::ZERO), Some(message));
 }

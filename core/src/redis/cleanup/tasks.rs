@@ -134,7 +134,7 @@ impl Part for Cleanup {
             cx.cleanup.resume_deferred();
         }
         if let Some(counts) = cx.cleanup.take_counts() {
-            cx.outbox.send(FIRST_SHARD, EngineMessage::Cleanup(counts));
+            cx.outgoing.send(FIRST_SHARD, EngineMessage::Cleanup(counts));
         }
         self.start_tasks(cx);
     }

@@ -159,7 +159,7 @@ impl Renewal {
                 cx.reports.add(Event::node_stalled(stall));
             }
             for shard in (0..cx.shards).map(ShardId).filter(|shard| !self.shards.awaits(*shard)) {
-                cx.outbox.send(shard, EngineMessage::Leases(cx.leases.clone()));
+                cx.outgoing.send(shard, EngineMessage::Leases(cx.leases.clone()));
             }
         }
     }
@@ -216,7 +216,7 @@ impl Renewal {
 
 fn announce(cx: &mut Context) {
     for shard in (0..cx.shards).map(ShardId) {
-        cx.outbox.send(shard, EngineMessage::Leases(cx.leases.clone()));
+        cx.outgoing.send(shard, EngineMessage::Leases(cx.leases.clone()));
     }
 }
 

@@ -116,7 +116,7 @@ pub(in crate::redis) struct Requests {
 
 fn pass_to_shard(cx: &mut Context, id: RequestId, request: RelayRequest) {
     let shard = Some(request.shard()).filter(|shard| shard.0 < cx.shards).unwrap_or(FIRST_SHARD);
-    cx.outbox.send(shard, EngineMessage::RelayRequest(id, request));
+    cx.outgoing.send(shard, EngineMessage::RelayRequest(id, request));
 }
 
 fn topic_of(cx: &Context, node: NodeSession) -> String {
@@ -129,7 +129,7 @@ impl Requests {
         // Each shard checks this limit too, but an account can have connections on all shards.
         if self.pending_by_account.of(ask.account.as_ref()) >= ASKS_PER_ACCOUNT {
             let responses = Some(vec![RelayResponse::TooMany]);
-            return cx.outbox.send(shard, EngineMessage::RelayResponses { ticket: ask.ticket, responses });
+            return cx.outgoing.send(shard, EngineMessage::RelayResponses { ticket: ask.ticket, responses });
         }
 
         self.pending_by_account.add(ask.account.as_ref());
@@ -171,7 +171,7 @@ impl Requests {
             self.received.remove(&RequestId { from, number });
         }
         let responses = is_complete.then(|| responses.into_values().collect());
-        cx.outbox.send(shard, EngineMessage::RelayResponses { ticket: ask.ticket, responses });
+        cx.outgoing.send(shard, EngineMessage::RelayResponses { ticket: ask.ticket, responses });
     }
 
     fn on_response(&mut self, cx: &mut Context, from: NodeSession, number: u64, response: RelayResponse) {

@@ -11,7 +11,7 @@ use crate::base::shared_map::SharedMap;
 use crate::model::catalogue::Outcome;
 use crate::model::revocations::{REVOCATIONS_MAX, Revocation, SharedRevocation, is_user};
 use crate::peer_message::engine::EngineMessage;
-use crate::redis::state::outbox::Outbox;
+use crate::redis::state::shard_queue::ShardQueue;
 
 /// The engine's hash can exceed its limit when relays restore different entries.
 const ENTRIES_MAX: usize = 2 * REVOCATIONS_MAX;
@@ -122,12 +122,12 @@ impl RevocationList {
         }
     }
 
-    pub(in crate::redis) fn flush(&mut self, outbox: &mut Outbox) {
+    pub(in crate::redis) fn flush(&mut self, outgoing: &mut ShardQueue) {
         if self.unapplied > 0 {
             return;
         }
         for (shard, ticket, outcome) in std::mem::take(&mut self.due) {
-            outbox.send(shard, EngineMessage::Revoked { ticket, outcome });
+            outgoing.send(shard, EngineMessage::Revoked { ticket, outcome });
         }
         if !self.is_dirty || !self.is_loaded {
             return;
@@ -140,7 +140,7 @@ impl RevocationList {
             self.due = std::mem::take(&mut self.responses);
         }
         for shard in (0..self.shards).map(ShardId) {
-            outbox.send(shard, EngineMessage::Revocations { entries: self.entries.clone(), users: users.clone() });
+            outgoing.send(shard, EngineMessage::Revocations { entries: self.entries.clone(), users: users.clone() });
         }
     }
 }

@@ -70,7 +70,7 @@ pub(in crate::redis) fn owner(cx: &Context) -> Option<&Address> {
 }
 
 fn refuse(cx: &mut Context, change: &Queued<Revoke>) {
-    cx.outbox.send(change.shard, EngineMessage::Revoked { ticket: change.request.ticket, outcome: Outcome::Unknown });
+    cx.outgoing.send(change.shard, EngineMessage::Revoked { ticket: change.request.ticket, outcome: Outcome::Unknown });
 }
 
 impl Revocations {

@@ -24,7 +24,7 @@ pub(in crate::redis) const STALL: Duration = Duration::from_secs(1);
 
 type Messages = Vec<(ShardId, EngineMessage)>;
 
-/// The held messages count towards the window of their shard in the [`Outbox`](crate::redis::state::outbox::Outbox), which limits them.
+/// The held messages count towards the window of their shard in the [`ShardQueue`](crate::redis::state::shard_queue::ShardQueue), which limits them.
 #[derive(Debug, Default)]
 pub(in crate::redis) struct Withholding {
     /// The primaries that have stayed connected since the revocations were last current.

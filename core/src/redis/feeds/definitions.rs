@@ -89,7 +89,7 @@ fn start_call(cx: &Context, operation: &str) -> Call {
 fn respond(cx: &mut Context, change: &Queued<Define>, result: Result<Outcome, DefinitionError>) {
     let Define { ticket, name, .. } = &change.request;
     let result = result.map(|outcome| (outcome, cx.definitions.revision(name)));
-    cx.outbox.send(change.shard, EngineMessage::Defined { ticket: *ticket, result });
+    cx.outgoing.send(change.shard, EngineMessage::Defined { ticket: *ticket, result });
 }
 
 /// Returns the call of a change with the remaining fields of [`Job::Change`], or the outcome if it changes nothing.
@@ -173,7 +173,7 @@ impl DefinitionSync {
 
     fn notify_shard(&mut self, cx: &mut Context) {
         let (entries, changed) = (cx.definitions.entries().clone(), std::mem::take(&mut self.changed));
-        cx.outbox.send(FIRST_SHARD, EngineMessage::Definitions { entries, changed });
+        cx.outgoing.send(FIRST_SHARD, EngineMessage::Definitions { entries, changed });
     }
 
     /// Passes on what has changed, and starts the next call.

@@ -92,7 +92,7 @@ fn decode_fields(reply: &Reply) -> Option<Fields> {
 }
 
 fn send(cx: &mut Context, shard: ShardId, message: PositionMessage) {
-    cx.outbox.send(shard, HistoryMessage::Positions(message));
+    cx.outgoing.send(shard, HistoryMessage::Positions(message));
 }
 
 impl Positions {

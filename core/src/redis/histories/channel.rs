@@ -17,7 +17,7 @@ use crate::codec::end::has_end;
 use crate::codec::frame;
 use crate::model::generations::Generations;
 use crate::peer_message::engine::{FollowId, HistoryMessage, SharedPage};
-use crate::redis::state::outbox::Outbox;
+use crate::redis::state::shard_queue::ShardQueue;
 use crate::redis::wire::scripts::Notification;
 
 /// How long a page waits for the notifications before its end.
@@ -67,7 +67,7 @@ impl Followers {
 
     /// Lets a reader follow from `position` without a read. Returns false unless that is the end of the history as far as this node
     /// knows.
-    pub(in crate::redis) fn start_at_end(&mut self, outbox: &mut Outbox, reader: Reader) -> bool {
+    pub(in crate::redis) fn start_at_end(&mut self, outgoing: &mut ShardQueue, reader: Reader) -> bool {
         let includes_own_appends =
             |at: &Cursor| self.appended.is_none_or(|end| end.log == at.log && end.offset <= at.offset);
         let is_settled = self.is_followed() && !self.is_closed && self.reads == 0 && self.pages.is_empty();
@@ -76,7 +76,7 @@ impl Followers {
         let contents = Page { resume, before: end, end, first, is_closed: false, more: false, follows: true, batches };
         // The reader has no cursor to translate.
         let generations = Generations::new(Vec::new(), end);
-        self.start_following(outbox, Some(reader), SharedPage { contents, generations });
+        self.start_following(outgoing, Some(reader), SharedPage { contents, generations });
         true
     }
 
@@ -102,25 +102,25 @@ impl Followers {
     }
 
     /// Removes all following shards, and tells each to read again from its cursor.
-    fn interrupt(&mut self, outbox: &mut Outbox) {
+    fn interrupt(&mut self, outgoing: &mut ShardQueue) {
         for (shard, (channel, _)) in std::mem::take(&mut self.shards) {
-            outbox.send(shard, HistoryMessage::Behind { channel });
+            outgoing.send(shard, HistoryMessage::Behind { channel });
         }
     }
 
     /// Handles the end of the Redis subscription. Waiting pages are still delivered, but no live messages follow them. Returns the bytes
     /// of the notifications that were held.
-    pub(in crate::redis) fn close(mut self, outbox: &mut Outbox) -> usize {
-        self.interrupt(outbox);
+    pub(in crate::redis) fn close(mut self, outgoing: &mut ShardQueue) -> usize {
+        self.interrupt(outgoing);
         for (_, reader, page) in std::mem::take(&mut self.pages) {
-            self.start_following(outbox, reader, page);
-            self.interrupt(outbox);
+            self.start_following(outgoing, reader, page);
+            self.interrupt(outgoing);
         }
         self.notifications.iter().map(|notification| notification.bytes).sum()
     }
 
     /// Sends the pages and notifications that are next in order. Returns the bytes of the notifications that are no longer held.
-    pub(in crate::redis) fn deliver(&mut self, now: Time, outbox: &mut Outbox) -> usize {
+    pub(in crate::redis) fn deliver(&mut self, now: Time, outgoing: &mut ShardQueue) -> usize {
         let mut freed = 0;
         loop {
             let next_page = self.pages.front().map(|(arrived, _, page)| (*arrived, page.contents.end));
@@ -134,7 +134,7 @@ impl Followers {
             };
             if takes_notification && let Some(notification) = self.notifications.pop_front() {
                 freed += notification.bytes;
-                self.send_live(outbox, notification);
+                self.send_live(outgoing, notification);
                 continue;
             }
 
@@ -142,13 +142,13 @@ impl Followers {
             let is_due = !is_ahead(end) || now.since(arrived) >= NOTIFICATION_WAIT;
             let Some((_, reader, page)) = self.pages.pop_front_if(|_| is_due) else { return freed };
             if position != Some(end) {
-                self.interrupt(outbox);
+                self.interrupt(outgoing);
             }
-            self.start_following(outbox, reader, page);
+            self.start_following(outgoing, reader, page);
         }
     }
 
-    fn start_following(&mut self, outbox: &mut Outbox, reader: Option<Reader>, page: SharedPage) {
+    fn start_following(&mut self, outgoing: &mut ShardQueue, reader: Option<Reader>, page: SharedPage) {
         self.position = Some(page.contents.end);
         self.is_closed = page.contents.is_closed;
         if let Some(Reader { shard, channel, ticket, follow }) = reader {
@@ -156,26 +156,27 @@ impl Followers {
             if let Some((other, _)) =
                 self.shards.insert(shard, (channel, follow)).filter(|(other, _)| *other != channel)
             {
-                outbox.send(shard, HistoryMessage::Behind { channel: other });
+                outgoing.send(shard, HistoryMessage::Behind { channel: other });
             }
-            outbox.send(shard, HistoryMessage::Page { ticket, page, follow: Some(follow) });
+            outgoing.send(shard, HistoryMessage::Page { ticket, page, follow: Some(follow) });
         }
     }
 
-    fn send_live(&mut self, outbox: &mut Outbox, Notification { mut before, end, batches, .. }: Notification) {
+    fn send_live(&mut self, outgoing: &mut ShardQueue, Notification { mut before, end, batches, .. }: Notification) {
         let Some(position) = self.position else { return };
         if before.log == position.log && end <= position.offset {
             return;
         }
         if before != position {
-            return self.interrupt(outbox);
+            return self.interrupt(outgoing);
         }
-        for (shard, (channel, _)) in self.shards.extract_if(.., |shard, _| outbox.is_full(*shard)).collect::<Vec<_>>() {
-            outbox.send(shard, HistoryMessage::Behind { channel });
+        for (shard, (channel, _)) in self.shards.extract_if(.., |shard, _| outgoing.is_full(*shard)).collect::<Vec<_>>()
+        {
+            outgoing.send(shard, HistoryMessage::Behind { channel });
         }
         for batch in batches {
             for (&shard, &(channel, _)) in &self.shards {
-                outbox.send(shard, HistoryMessage::Live { channel, before, batch: batch.clone() });
+                outgoing.send(shard, HistoryMessage::Live { channel, before, batch: batch.clone() });
             }
             before.offset += frame::count(&batch.frames.0) as u64;
             self.is_closed = has_end(&batch.frames.0);

@@ -67,6 +67,6 @@ impl Part for Erasures {
             Ok(None) | Err(Failure::Unconfirmed) => None,
         };
         let responses = response.map(|response| vec![response]);
-        cx.outbox.send(job.shard, EngineMessage::RelayResponses { ticket: job.request.ticket, responses });
+        cx.outgoing.send(job.shard, EngineMessage::RelayResponses { ticket: job.request.ticket, responses });
     }
 }

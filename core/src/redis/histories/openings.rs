@@ -61,7 +61,7 @@ fn respond(
     history: Option<HistoryState>,
 ) {
     let (caller, follows_failure) = (job.request.caller, cx.has_failed_within(REQUEST_WAIT));
-    cx.outbox.send(job.shard, HistoryMessage::Opened { caller, existence, history, follows_failure });
+    cx.outgoing.send(job.shard, HistoryMessage::Opened { caller, existence, history, follows_failure });
 }
 
 impl Openings {

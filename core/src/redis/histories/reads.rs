@@ -96,7 +96,7 @@ impl Reads {
                 let error =
                     refusal(cx, *since, is_down, self.withheld_at >= Some(*since)).filter(|_| !request.persists);
                 if let Some(error) = error {
-                    cx.outbox.send(*shard, HistoryMessage::ReadFailed { ticket: request.ticket, error });
+                    cx.outgoing.send(*shard, HistoryMessage::ReadFailed { ticket: request.ticket, error });
                 }
                 error.is_none()
             });
@@ -118,7 +118,7 @@ impl Reads {
             }
             Some(delay) => queue.push_after(cx, delay, route, read),
             None if read.request.persists => queue.push_after(cx, RETRY_DELAY, route_of(cx, &read.request), read),
-            None => cx.outbox.send(
+            None => cx.outgoing.send(
                 read.shard,
                 HistoryMessage::ReadFailed { ticket: read.request.ticket, error: StorageError::EngineUnavailable },
             ),
@@ -139,7 +139,7 @@ impl Reads {
         }
         let mut sent = Vec::new();
         let is_ready = |((shard, is_for_clients), queue): &(&(ShardId, bool), &mut Queue<_>)| {
-            (serves_clients || !is_for_clients) && queue.has_any_for(address) && cx.outbox.has_room_for_pages(*shard)
+            (serves_clients || !is_for_clients) && queue.has_any_for(address) && cx.outgoing.has_room_for_pages(*shard)
         };
         let queues: Vec<_> = self.queues.iter_mut().filter(is_ready).map(|(_, queue)| queue).collect();
         let share = PIPELINE_READS.div_ceil(queues.len().max(1));
@@ -267,7 +267,7 @@ impl Reads {
         let mut following = None;
         match (result, serial) {
             (Ok(page), _) if !page.contents.follows => {
-                cx.outbox.send(shard, HistoryMessage::Page { ticket, page, follow: None })
+                cx.outgoing.send(shard, HistoryMessage::Page { ticket, page, follow: None })
             }
             (Ok(page), Some(serial)) if subscriptions.is_current(&name, serial) => {
                 following = Some((Some(reader), page))
@@ -277,8 +277,8 @@ impl Reads {
             // An importing primary sends its notifications to nobody, so the shard polls until the slot has moved.
             (Ok(page), None) => {
                 subscriptions.end(cx, &name);
-                cx.outbox.send(shard, HistoryMessage::Page { ticket, page, follow: Some(reader.follow) });
-                cx.outbox.send(shard, HistoryMessage::Behind { channel });
+                cx.outgoing.send(shard, HistoryMessage::Page { ticket, page, follow: Some(reader.follow) });
+                cx.outgoing.send(shard, HistoryMessage::Behind { channel });
             }
             (Err(redirect), _) => self.retry(cx, (route, read), redirect),
         }

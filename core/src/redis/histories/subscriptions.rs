@@ -87,7 +87,7 @@ impl Subscriptions {
             |subscription| {
                 let reader =
                     Reader { shard, channel: history.channel, ticket: *ticket, follow: FollowId(cx.next_serial()) };
-                subscription.followers.start_at_end(&mut cx.outbox, reader)
+                subscription.followers.start_at_end(&mut cx.outgoing, reader)
             },
         )
     }
@@ -191,7 +191,7 @@ impl Subscriptions {
 
     fn remove(&mut self, cx: &mut Context, name: &ChannelName) -> Option<(Address, String)> {
         let Subscription { address, key, unconfirmed, followers, due, .. } = self.all.remove(name)?;
-        self.held_bytes -= followers.close(&mut cx.outbox);
+        self.held_bytes -= followers.close(&mut cx.outgoing);
         self.timers.remove(&(due, name.clone()));
         self.waiting.remove(name);
         self.released.extend(unconfirmed.into_iter().flatten());
@@ -208,7 +208,7 @@ impl Subscriptions {
             self.timers.remove(&(due, name.clone()));
             self.released.extend(unconfirmed.into_iter().flatten());
             if self.waiting.remove(&name) || !followers.is_followed() {
-                self.held_bytes -= followers.close(&mut cx.outbox);
+                self.held_bytes -= followers.close(&mut cx.outgoing);
             } else {
                 self.interrupted.insert(name, followers);
             }
@@ -218,7 +218,7 @@ impl Subscriptions {
 
     /// Tells the followers of a lost connection now, because that must precede the channel's next page.
     fn interrupt(&mut self, cx: &mut Context, name: &ChannelName) {
-        self.held_bytes -= self.interrupted.remove(name).map_or(0, |followers| followers.close(&mut cx.outbox));
+        self.held_bytes -= self.interrupted.remove(name).map_or(0, |followers| followers.close(&mut cx.outgoing));
     }
 
     pub(in crate::redis) fn continue_interruptions(&mut self, cx: &mut Context) {
@@ -228,7 +228,7 @@ impl Subscriptions {
         self.next_interruptions = cx.now + INTERRUPTION_INTERVAL;
         let step = if cx.has_small_limits { 1 } else { INTERRUPTIONS_PER_STEP };
         for (_, followers) in std::iter::from_fn(|| self.interrupted.pop_first()).take(step) {
-            self.held_bytes -= followers.close(&mut cx.outbox);
+            self.held_bytes -= followers.close(&mut cx.outgoing);
         }
     }
 
@@ -313,7 +313,7 @@ impl Subscriptions {
     /// Sends a channel's followers the pages and notifications that are next in order.
     fn deliver(&mut self, cx: &mut Context, name: &ChannelName) {
         let Some(Subscription { followers, due, is_refused, .. }) = self.all.get_mut(name) else { return };
-        self.held_bytes -= followers.deliver(cx.now, &mut cx.outbox);
+        self.held_bytes -= followers.deliver(cx.now, &mut cx.outgoing);
         _ = if followers.has_pages() { self.waiting.insert(name.clone()) } else { self.waiting.remove(name) };
         if (*is_refused || followers.is_idle()) && *due > cx.now + LINGER {
             self.set_timer(name, cx.now + LINGER);

@@ -64,7 +64,7 @@ struct Namespace {
 }
 
 fn send(cx: &mut Context, shard: ShardId, message: WatchMessage) {
-    cx.outbox.send(shard, HistoryMessage::Watch(message));
+    cx.outgoing.send(shard, HistoryMessage::Watch(message));
 }
 
 impl Namespace {
@@ -81,7 +81,7 @@ impl Namespace {
             // A malformed notification is not from one of our scripts, so no message is missing.
             return cx.reports.add_error(&format!("a notification on {}:* is malformed", self.name));
         };
-        self.interrupt(cx, |cx, shard| cx.outbox.is_full(shard));
+        self.interrupt(cx, |cx, shard| cx.outgoing.is_full(shard));
         for message in messages {
             for shard in self.shards.keys() {
                 send(cx, *shard, message.clone());

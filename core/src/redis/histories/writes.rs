@@ -43,7 +43,7 @@ pub(in crate::redis) struct Writes {
 }
 
 fn respond(cx: &mut Context, Queued { shard, request, .. }: Queued<Append>, result: Result<Cursor, StorageError>) {
-    cx.outbox.send(shard, HistoryMessage::Written { number: request.number, result });
+    cx.outgoing.send(shard, HistoryMessage::Written { number: request.number, result });
 }
 
 impl Writes {

@@ -60,7 +60,7 @@ impl Listing {
         // A node without a lease adds no rows and removes none of other nodes, so the set may be out of date.
         let page = if cx.leases.is_held(cx.now) { page } else { None };
         let message = RowsMessage::Page { set: self.set.clone(), ticket: self.ticket, page };
-        cx.outbox.send(self.shard, EngineMessage::Rows(message));
+        cx.outgoing.send(self.shard, EngineMessage::Rows(message));
     }
 
     /// Responds with the page's rows, except those of nodes that have ended. `seen` is when the page arrived. Returns false, without

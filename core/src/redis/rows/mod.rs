@@ -130,10 +130,10 @@ impl Rows {
     /// Sends each shard the changes that fit into its flow control window. The sets are served round-robin.
     pub(super) fn flush(&mut self, cx: &mut Context) {
         for (shard, queue) in &mut self.undelivered {
-            while let Some(id) = queue.pop_front_if(|_| cx.outbox.has_room_for_pages(*shard)) {
+            while let Some(id) = queue.pop_front_if(|_| cx.outgoing.has_room_for_pages(*shard)) {
                 let Some(mirror) = self.sets.get_mut(&id).and_then(|(set, _)| set.ready_mirror()) else { continue };
                 let Some(message) = mirror.take_message(*shard, &cx.leases, calls::batch_rows(cx)) else { continue };
-                cx.outbox.send(*shard, EngineMessage::Rows(message));
+                cx.outgoing.send(*shard, EngineMessage::Rows(message));
                 // The other followers were scheduled when they got work.
                 queue.extend(mirror.schedule().map(|_| id.clone()));
             }

@@ -246,7 +246,7 @@ impl Set {
             && let RowSet::Occupancy(_, feed) = self.id
             && let Some(shard) = self.shards.first()
         {
-            io.cx.outbox.send(*shard, EngineMessage::Rows(RowsMessage::Recorded(feed, written.records)));
+            io.cx.outgoing.send(*shard, EngineMessage::Rows(RowsMessage::Recorded(feed, written.records)));
         }
         if written.needs_rewrite {
             self.rewrite();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::cleanup_queue::CleanupQueue;
 use super::definition_list::DefinitionList;
 use super::late_feeds::LateFeeds;
-use super::outbox::Outbox;
+use super::shard_queue::ShardQueue;
 use crate::base::name::ChannelName;
 use crate::base::time::Time;
 use crate::model::channel::Retention;
@@ -24,7 +24,7 @@ pub(in crate::redis) struct Context {
     pub(in crate::redis) now: Time,
     pub(in crate::redis) topology: Topology,
     pub(in crate::redis) scripts: Scripts,
-    pub(in crate::redis) outbox: Outbox,
+    pub(in crate::redis) outgoing: ShardQueue,
     pub(in crate::redis) reports: Reports,
     pub(in crate::redis) definitions: DefinitionList,
     pub(in crate::redis) late_feeds: LateFeeds,
@@ -54,7 +54,7 @@ impl Context {
             now,
             topology,
             scripts,
-            outbox: Outbox::default(),
+            outgoing: ShardQueue::default(),
             reports,
             definitions: DefinitionList::default(),
             late_feeds: LateFeeds::default(),

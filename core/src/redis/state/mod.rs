@@ -3,7 +3,7 @@
 //! | Modules | Contents |
 //! |---|---|
 //! | `context` | the struct that holds this state |
-//! | `outbox` | the messages for the shards |
+//! | `shard_queue` | the messages for the shards |
 //! | `definition_list` | this node's copy of the shared feeds and webhooks |
 //! | `late_feeds` | reports of publishes that have bypassed a feed |
 //! | `cleanup_queue` | the work that waits for the cleanup |
@@ -12,4 +12,4 @@ pub(super) mod cleanup_queue;
 pub(super) mod context;
 pub(super) mod definition_list;
 pub(super) mod late_feeds;
-pub(super) mod outbox;
+pub(super) mod shard_queue;

@@ -135,7 +135,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// Returns until when the loop may block after an iteration that began at `now`, or `None` if it must not block.
     pub fn wait_deadline(&self, now: Time) -> Option<Time> {
         if self.has_unread_inbox
-            || !self.host.outbox.is_empty()
+            || !self.host.coalescer.is_empty()
             || !self.host.resumed.is_empty()
             || !self.writes.is_empty()
             || !self.newcomers.is_empty()
@@ -240,7 +240,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     pub fn handle_timeouts(&mut self, now: Time) {
         for id in self.due_sockets(now) {
             self.end_wait(now, id);
-            // Output that is still coalescing in the outbox has not been offered to the socket yet.
+            // Output that the coalescer still delays has not been offered to the socket yet.
             let has_output =
                 |conn: &mut Conn<_>| conn.waiting.take() || conn.is_blocked() || conn.defer_state.is_deferred();
             if self.host.conns.get(id).is_some_and(has_output) {
@@ -505,7 +505,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
     /// Lists the sockets to write at the end of an iteration that had `inputs` inputs. Once all shards have stopped, no
     /// output is held back for coalescing.
     pub fn take_due(&mut self, inputs: usize, into: &mut Vec<ConnId>) {
-        self.host.outbox.take_due(if self.host.all_stopped() { 0 } else { inputs }, into);
+        self.host.coalescer.take_due(if self.host.all_stopped() { 0 } else { inputs }, into);
         self.defer_excess(into);
         let (conns, has_large_backlog) = (&mut self.host.conns, self.machine.has_large_backlog());
         self.writes.end_iteration(|id| {
@@ -521,7 +521,7 @@ impl<M: Machine, W: Watcher> Driver<M, W> {
 
     /// Lists the sockets that have so much output that they are written before the next read.
     pub fn take_full(&mut self, into: &mut Vec<ConnId>) {
-        self.host.outbox.take_full(into);
+        self.host.coalescer.take_full(into);
         self.defer_excess(into);
     }
 

@@ -60,7 +60,7 @@ pub(crate) struct Node {
 pub(crate) struct Group {
     pub now: Time,
     pub nodes: BTreeMap<NodeId, Node>,
-    pub outbox: VecDeque<Message>,
+    pub in_transit: VecDeque<Message>,
     /// Directed links that drop all messages.
     pub cut: BTreeSet<(NodeId, NodeId)>,
     /// The dropped messages in order, which a test may deliver late.
@@ -86,8 +86,8 @@ impl Group {
     }
 
     pub(crate) fn with(count: u64, settings: impl Fn(Config) -> Config) -> Group {
-        let (nodes, outbox) = (BTreeMap::new(), VecDeque::new());
-        let mut group = Group { now: Time::ZERO, nodes, outbox, cut: BTreeSet::new(), lost: Vec::new() };
+        let (nodes, in_transit) = (BTreeMap::new(), VecDeque::new());
+        let mut group = Group { now: Time::ZERO, nodes, in_transit, cut: BTreeSet::new(), lost: Vec::new() };
         for number in 1..=count {
             group.add(settings(config(number)), Boot::found(ids(1..=count)));
         }
@@ -156,11 +156,11 @@ impl Group {
             }
             for action in out {
                 match action {
-                    Action::Send(message) => self.outbox.push_back(message),
+                    Action::Send(message) => self.in_transit.push_back(message),
                     Action::SendSnapshot { to, message } => {
                         let delivered = node.snapshots_arrive;
                         if delivered {
-                            self.outbox.push_back(message.clone());
+                            self.in_transit.push_back(message.clone());
                         }
                         node.events.push(Action::SendSnapshot { to, message });
                         let _ = node.raft.step(now, Input::SnapshotSent { to, delivered });
@@ -216,7 +216,7 @@ impl Group {
     /// Delivers messages until none are in flight.
     pub(crate) fn settle(&mut self) {
         for _ in 0..100_000 {
-            let Some(message) = self.outbox.pop_front() else { return };
+            let Some(message) = self.in_transit.pop_front() else { return };
             let _ = self.deliver(message);
         }
         panic!("the messages never end");
@@ -311,7 +311,7 @@ impl Group {
 
     /// Removes and returns the first message in flight that matches `wanted`.
     pub(crate) fn take(&mut self, wanted: impl Fn(&Message) -> bool) -> Option<Message> {
-        let at = self.outbox.iter().position(wanted)?;
-        self.outbox.remove(at)
+        let at = self.in_transit.iter().position(wanted)?;
+        self.in_transit.remove(at)
     }
 }

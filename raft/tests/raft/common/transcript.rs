@@ -219,7 +219,7 @@ fn is_promise(message: &Message) -> bool {
 #[derive(Default)]
 pub(crate) struct World {
     nodes: Vec<Node>,
-    outbox: Vec<Delivery>,
+    in_transit: Vec<Delivery>,
     out: Vec<String>,
     quiet: bool,
 }
@@ -391,8 +391,8 @@ impl World {
             let own = matches!(delivery, Delivery::Own { .. });
             delivery.to() == id && !(drop && own) && kind.is_none_or(|kind| delivery.kind() == kind)
         };
-        let (mine, rest): (Vec<Delivery>, Vec<Delivery>) = self.outbox.drain(..).partition(chosen);
-        self.outbox = rest;
+        let (mine, rest): (Vec<Delivery>, Vec<Delivery>) = self.in_transit.drain(..).partition(chosen);
+        self.in_transit = rest;
         let count = mine.len();
         for delivery in mine {
             let prefix = if drop { "dropped: " } else { "" };
@@ -500,7 +500,7 @@ impl World {
                 node.applied(newest.index);
             }
         }
-        self.outbox.extend(outgoing);
+        self.in_transit.extend(outgoing);
         self.say(&text);
     }
 
@@ -523,7 +523,7 @@ impl World {
         for response in &work.responses {
             self.say(&response.line());
         }
-        self.outbox.extend(work.responses);
+        self.in_transit.extend(work.responses);
     }
 
     fn process_apply(&mut self, id: usize) {
@@ -534,7 +534,7 @@ impl World {
         self.say(&work.line);
         self.say("Responses:");
         self.say(&work.response.line());
-        self.outbox.push(work.response);
+        self.in_transit.push(work.response);
     }
 
     fn stabilize(&mut self, ids: &[usize]) {
@@ -548,7 +548,7 @@ impl World {
                 }
             }
             for id in ids {
-                if self.outbox.iter().any(|delivery| delivery.to() == *id) {
+                if self.in_transit.iter().any(|delivery| delivery.to() == *id) {
                     done = false;
                     self.say(&format!("> {id} receiving messages"));
                     self.indented(|world| {
@@ -636,7 +636,7 @@ impl World {
             body: Body::Snapshot { meta },
         };
         self.say(&describe(&message));
-        self.outbox.push(Delivery::Peer(message));
+        self.in_transit.push(Delivery::Peer(message));
     }
 
     fn propose_conf(&mut self, command: &Command) {

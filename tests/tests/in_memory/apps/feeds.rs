@@ -149,7 +149,7 @@ fn messages_wait_for_a_full_queue_and_keep_their_source_from_expiring() {
     let settings =
         json!({"pattern": "work-queue", "queue": {"size": 1, "bytes": "200KiB"}, "feed": {"channels": "room:*"}});
     app.manage("PUT", FEED, &settings.to_string());
-    // These fill the queue and the outbox of each shard.
+    // These fill the queue and the record buffer of each shard.
     for number in 0..12 {
         publish(&mut app, &format!("room:large{number}"), &"x".repeat(150 << 10));
         app.wait(MOMENT);
@@ -439,7 +439,7 @@ fn a_source_does_not_expire_under_a_message_that_is_being_confirmed() {
     let mut app = start(json!({"history": true, "timeout": "2s"}), &["WRS_CLIENT_MEMORY=16MiB"]);
     let settings = json!({"pattern": "work-queue", "queue": {"size": 1}, "feed": {"channels": "room:*"}});
     app.manage("PUT", FEED, &settings.to_string());
-    // These fill the queue and the outbox of each shard.
+    // These fill the queue and the record buffer of each shard.
     for number in 0..12 {
         publish(&mut app, &format!("room:large{number}"), &"x".repeat(150 << 10));
         app.wait(MOMENT);
@@ -482,7 +482,7 @@ fn the_data_of_an_overdue_source_stays_until_it_is_copied() {
     let mut app = start(json!({"history": {"ttl": "7d"}, "timeout": "2s"}), &["WRS_CLIENT_MEMORY=16MiB"]);
     let settings = json!({"pattern": "work-queue", "queue": {"size": 1}, "feed": {"channels": "room:*"}});
     app.manage("PUT", FEED, &settings.to_string());
-    // These fill the queue and the outbox of each shard.
+    // These fill the queue and the record buffer of each shard.
     for number in 0..12 {
         publish(&mut app, &format!("room:large{number}"), &"x".repeat(150 << 10));
         app.wait(MOMENT);

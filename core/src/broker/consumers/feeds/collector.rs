@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::handover::Handover;
-use super::outbox::Outbox;
+use super::record_buffer::RecordBuffer;
 use super::rows::{Holder, Rows};
 use super::{CHANGE_BYTES, LINGER, REPEAT, pending_bytes_max};
 use crate::base::id::ShardId;
@@ -231,14 +231,14 @@ impl Collector {
     }
 
     /// Returns when to continue.
-    pub(super) fn step(&mut self, bus: &mut Bus, outbox: &mut Outbox) -> Option<Time> {
+    pub(super) fn step(&mut self, bus: &mut Bus, buffer: &mut RecordBuffer) -> Option<Time> {
         if !self.is_active {
             return None;
         }
         let next_request_at = earlier(self.ask(bus), self.check_inherited(bus));
         self.sweep(bus);
         let next = match self.successor {
-            _ if self.watch.is_primary => self.write(bus, outbox).then_some(bus.now),
+            _ if self.watch.is_primary => self.write(bus, buffer).then_some(bus.now),
             Some(primary) => self.hand_over(bus, primary),
             None => self.forget_old_changes(bus),
         };
@@ -294,23 +294,23 @@ impl Collector {
     }
 
     /// Returns whether more could be written at once.
-    fn write(&mut self, bus: &Bus, outbox: &mut Outbox) -> bool {
+    fn write(&mut self, bus: &Bus, buffer: &mut RecordBuffer) -> bool {
         for _ in 0..bus.step_size() {
-            if !self.unsettled.is_empty() || !outbox.has_room(bus) {
+            if !self.unsettled.is_empty() || !buffer.has_room(bus) {
                 return false;
             }
             if std::mem::take(&mut self.needs_resync) {
-                outbox.push_change(None, None, RESYNC_NAME, "{}");
+                buffer.push_change(None, None, RESYNC_NAME, "{}");
             }
             let Some((row, time)) = self.next_change() else { return false };
             let source = Some(Source { channel: row.source.as_str(), cursor: None, time });
             match (row.user.as_deref(), self.state(&row)) {
-                (None, (true, _)) => outbox.push_change(source, None, "wrs.feed.occupied", "{}"),
-                (None, (false, _)) => outbox.push_change(source, None, "wrs.feed.vacated", "{}"),
-                (user, (_, None)) => outbox.push_change(source, user, "wrs.feed.leave", "{}"),
+                (None, (true, _)) => buffer.push_change(source, None, "wrs.feed.occupied", "{}"),
+                (None, (false, _)) => buffer.push_change(source, None, "wrs.feed.vacated", "{}"),
+                (user, (_, None)) => buffer.push_change(source, user, "wrs.feed.leave", "{}"),
                 (user, (_, Some(info))) => {
                     let data = format!("{{\"info\":{}}}", info.as_deref().unwrap_or("null"));
-                    outbox.push_change(source, user, "wrs.feed.join", &data)
+                    buffer.push_change(source, user, "wrs.feed.join", &data)
                 }
             }
         }

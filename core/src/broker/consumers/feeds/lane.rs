@@ -1,6 +1,6 @@
 //! One shard's part of a feed, which is a channel that collects the messages and the occupancy of other channels, its *sources*.
 //!
-//! A `Lane` copies the sources' messages to the `Outbox`, and reports this shard's subscribers through the `Reporter`. On the feed's
+//! A `Lane` copies the sources' messages to the `RecordBuffer`, and reports this shard's subscribers through the `Reporter`. On the feed's
 //! primary and its standby, a `Collector` turns the reports of all shards into records. A *row* is an occupied source, or one user in it.
 
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use super::Parts;
 use super::collector::Collector;
 use super::handover::Handover;
 use super::markers::{MarkerWait, Markers, Witness};
-use super::outbox::{Origin, Outbox};
+use super::record_buffer::{Origin, RecordBuffer};
 use super::registry::Registry;
 use super::reporter::Reporter;
 use super::rows::Rows;
@@ -35,7 +35,7 @@ pub(super) struct Lane {
     feed: Arc<Feed>,
     /// Whether this shard knows its role in the current epoch.
     has_role: bool,
-    outbox: Outbox,
+    buffer: RecordBuffer,
 
     /// `None` if the feed collects only messages.
     reporter: Option<Reporter>,
@@ -56,7 +56,7 @@ impl Lane {
             name: bus.catalogue.name_of(id).map(ChannelName::to_string).unwrap_or_default(),
             feed: Arc::clone(feed),
             has_role: false,
-            outbox: Outbox::new(bus, id),
+            buffer: RecordBuffer::new(bus, id),
             reporter: feed.events.follows_subscribers().then(|| Reporter::new(bus, id, feed)),
             collector: None,
             handover: Handover::default(),
@@ -93,7 +93,7 @@ impl Lane {
         self.collector.is_some() || !self.handover.is_complete()
     }
 
-    /// The epoch has ended. The records in the outbox are still sent.
+    /// The epoch has ended. The records in the buffer are still sent.
     pub(super) fn suspend(&mut self) {
         self.has_role = false;
         if let Some(reporter) = &mut self.reporter {
@@ -119,7 +119,7 @@ impl Lane {
             let collectors: Vec<_> = [primary].into_iter().chain(standby).collect();
             collector.resign(&collectors, &mut self.handover, parts.retired);
             // The feed may be full for longer than this node runs.
-            self.handover.add_changes(self.outbox.changed_rows());
+            self.handover.add_changes(self.buffer.changed_rows());
         }
     }
 
@@ -128,20 +128,20 @@ impl Lane {
         if !self.has_role && bus.is_epoch_open() {
             self.take_role(bus, parts);
         }
-        let is_settled = !self.outbox.has_changes();
+        let is_settled = !self.buffer.has_changes();
         let primary = self.registry().and_then(Registry::primary);
         let handover = self.handover.step(bus, self.feed.key, primary);
         let reports = self.reporter.as_mut().and_then(|reporter| reporter.step(bus, parts.presence, is_settled));
-        let changes = self.collector.as_mut().and_then(|collector| collector.step(bus, &mut self.outbox));
+        let changes = self.collector.as_mut().and_then(|collector| collector.step(bus, &mut self.buffer));
         for _ in 0..bus.step_size() {
-            let Some((source, waiting)) = parts.store.take_backlog(bus, self.feed.key, self.outbox.has_room(bus))
+            let Some((source, waiting)) = parts.store.take_backlog(bus, self.feed.key, self.buffer.has_room(bus))
             else {
                 break;
             };
-            self.outbox.push_waiting(bus, source, &waiting);
+            self.buffer.push_waiting(bus, source, &waiting);
         }
         let markers = self.step_markers(bus, parts);
-        let (next_batch, has_room) = (self.outbox.send(bus), self.outbox.has_room(bus));
+        let (next_batch, has_room) = (self.buffer.send(bus), self.buffer.has_room(bus));
         let deadlines = [
             handover,
             reports,
@@ -158,11 +158,11 @@ impl Lane {
         if let Some(wait) = &mut self.marker_wait {
             // A namespace shows that before the first message. A channel with its own settings does not.
             let is_expected = || self.markers.is_some() && parts.namespaces.has_source_in_memory(&self.feed);
-            let has_messages = || self.outbox.had_source_in_memory() || parts.store.is_behind_in_memory(feed);
+            let has_messages = || self.buffer.had_source_in_memory() || parts.store.is_behind_in_memory(feed);
             wait.request_if(bus, feed, || parts.store.awaits_marker(feed) || has_messages() || is_expected());
             deadline = wait.step(bus, parts.store, feed, &self.name);
         }
-        let markers = self.markers.as_mut().and_then(|markers| markers.step(bus, parts.store, feed, &self.outbox));
+        let markers = self.markers.as_mut().and_then(|markers| markers.step(bus, parts.store, feed, &self.buffer));
         earlier(deadline, markers)
     }
 
@@ -182,37 +182,37 @@ impl Lane {
 
     pub(super) fn on_marker_result(&mut self, bus: &Bus, witness: &Witness, result: MarkerResult) {
         if let Some(markers) = &mut self.markers {
-            markers.on_result(bus, witness, &mut self.outbox, result);
+            markers.on_result(bus, witness, &mut self.buffer, result);
         }
     }
 
     /// Whether the feed has yet to store messages that only this shard's memory has.
     pub(super) fn awaits_messages_in_memory(&self, store: &HistoryStore) -> bool {
-        store.is_behind_in_memory(self.feed.key) || self.outbox.has_records_from_memory()
+        store.is_behind_in_memory(self.feed.key) || self.buffer.has_records_from_memory()
     }
 
     /// The feed's name, its records, its lost messages, and the messages that wait for it.
     pub(super) fn metrics(&self, store: &HistoryStore) -> (String, [u64; 3]) {
-        let (stored, lost) = self.outbox.totals();
+        let (stored, lost) = self.buffer.totals();
         (self.name.clone(), [stored, lost, store.lag(self.feed.key)])
     }
 
-    /// The store has written records without the outbox.
+    /// The store has written records without the buffer.
     pub(super) fn count_records(&mut self, records: u64) {
-        self.outbox.count_stored(records);
+        self.buffer.count_stored(records);
     }
 
     // Messages.
 
     pub(super) fn on_committed(&mut self, bus: &Bus, store: &mut HistoryStore, source: ChannelId, batch: &StoredBatch) {
         if let Some(name) = bus.catalogue.name_of(source)
-            && let Some(id) = store.take_committed(self.feed.key, (source, batch), self.outbox.has_room(bus))
+            && let Some(id) = store.take_committed(self.feed.key, (source, batch), self.buffer.has_room(bus))
         {
-            self.outbox.push_messages(bus, name.as_str(), (batch.before, batch.time), &batch.frames, id);
+            self.buffer.push_messages(bus, name.as_str(), (batch.before, batch.time), &batch.frames, id);
         }
     }
 
-    /// The messages of an `expired` source that were committed since its last check are copied even if the outbox is full.
+    /// The messages of an `expired` source that were committed since its last check are copied even if the buffer is full.
     pub(super) fn remove_source(
         &mut self,
         bus: &Bus,
@@ -220,19 +220,19 @@ impl Lane {
         source: ChannelId,
         expired: Option<&ChannelName>,
     ) {
-        while let Some(name) = expired.filter(|_| self.outbox.has_reserve(bus))
+        while let Some(name) = expired.filter(|_| self.buffer.has_reserve(bus))
             && let Some((id, waiting)) = store.take_rest(bus, self.feed.key, (source, name))
         {
-            self.outbox.push_waiting(bus, id, &waiting);
+            self.buffer.push_waiting(bus, id, &waiting);
         }
-        self.outbox.count_lost(store.remove_source(self.feed.key, source));
+        self.buffer.count_lost(store.remove_source(self.feed.key, source));
     }
 
     pub(super) fn is_sending(&self, number: u64) -> bool {
-        self.outbox.is_sending(number)
+        self.buffer.is_sending(number)
     }
 
-    /// Handles the result of the outbox's batch. Returns whether a backlog remains, so that the next batch should be sent at once.
+    /// Handles the result of the buffer's batch. Returns whether a backlog remains, so that the next batch should be sent at once.
     pub(super) fn on_stored(
         &mut self,
         bus: &mut Bus,
@@ -240,7 +240,7 @@ impl Lane {
         result: Result<(), StorageError>,
     ) -> bool {
         let feed = self.feed.key;
-        let was_limited = self.outbox.finish(bus, result, |origin| match origin {
+        let was_limited = self.buffer.finish(bus, result, |origin| match origin {
             Origin::Source(source, cursor) => store.confirm(bus, feed, source, cursor),
             Origin::Change | Origin::Loss => {}
         });

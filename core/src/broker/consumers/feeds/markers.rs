@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::outbox::Outbox;
+use super::record_buffer::RecordBuffer;
 use crate::base::id::{FIRST_SHARD, NodeSession, ShardAddr};
 use crate::base::time::Time;
 use crate::broker::bus::Bus;
@@ -156,7 +156,7 @@ impl Markers {
         !self.has_own() && !self.waits_for_others && !matches!(self.request, Some(Request::Remove(_)))
     }
 
-    fn next_request(&self, bus: &Bus, outbox: &Outbox) -> Option<Request> {
+    fn next_request(&self, bus: &Bus, buffer: &RecordBuffer) -> Option<Request> {
         if self.is_released && self.has_own() {
             return Some(Request::Remove(bus.node_session()));
         }
@@ -165,7 +165,7 @@ impl Markers {
         }
         match self.ended.last() {
             // The marker is the only evidence until the feed has stored the gap record.
-            Some(_) if outbox.has_loss() => None,
+            Some(_) if buffer.has_loss() => None,
             Some(node) => Some(Request::Remove(*node)),
             None => (self.checked != bus.epoch() || self.waits_for_others).then(|| Request::List(bus.epoch())),
         }
@@ -177,7 +177,7 @@ impl Markers {
         bus: &mut Bus,
         store: &mut HistoryStore,
         feed: FeedKey,
-        outbox: &Outbox,
+        buffer: &RecordBuffer,
     ) -> Option<Time> {
         if self.own == Own::Stored || self.is_released {
             for shard in self.waiting.drain(..) {
@@ -188,7 +188,7 @@ impl Markers {
             return None;
         }
         let since = *self.since.get_or_insert(bus.epoch());
-        let request = self.next_request(bus, outbox)?;
+        let request = self.next_request(bus, buffer)?;
         if bus.now < self.paused_until {
             return Some(self.paused_until);
         }
@@ -204,7 +204,7 @@ impl Markers {
         None
     }
 
-    pub(super) fn on_result(&mut self, bus: &Bus, witness: &Witness, outbox: &mut Outbox, result: MarkerResult) {
+    pub(super) fn on_result(&mut self, bus: &Bus, witness: &Witness, buffer: &mut RecordBuffer, result: MarkerResult) {
         match (self.request.take(), result) {
             (_, MarkerResult::Failed) => self.paused_until = bus.now + RETRY_AFTER,
             (Some(Request::Store), _) => self.own = Own::Stored,
@@ -212,13 +212,13 @@ impl Markers {
             (Some(Request::Remove(node)), _) => self.ended.retain(|ended| *ended != node),
             // A node stores its marker in an open epoch, so this node knows of it unless the epoch has changed.
             (Some(Request::List(epoch)), MarkerResult::Listed(markers)) if epoch == bus.epoch() => {
-                self.check(bus, witness, outbox, markers)
+                self.check(bus, witness, buffer, markers)
             }
             (Some(Request::List(_)) | None, _) => {}
         }
     }
 
-    fn check(&mut self, bus: &Bus, witness: &Witness, outbox: &mut Outbox, markers: Vec<(NodeSession, u64)>) {
+    fn check(&mut self, bus: &Bus, witness: &Witness, buffer: &mut RecordBuffer, markers: Vec<(NodeSession, u64)>) {
         self.checked = bus.epoch();
         let (live, ended): (Vec<_>, Vec<_>) =
             markers.into_iter().partition(|(node, _)| bus.members().node_of(*node).is_some());
@@ -231,7 +231,7 @@ impl Markers {
         }
         self.ended = ended.into_iter().map(|(node, _)| node).collect();
         if self.ended.iter().any(|node| !witness.survived.contains(node)) {
-            outbox.push_loss();
+            buffer.push_loss();
         }
     }
 }

@@ -6,7 +6,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `lane` | one feed on one shard, and the order of its parts' work |
-//! | `outbox` | the records that the feed has not confirmed |
+//! | `record_buffer` | the records that the feed has not confirmed |
 //! | `reporter` | on every shard: tracks the local subscribers of the sources |
 //! | `registry` | where the reporter sends its rows: to the collectors, or to a store that keeps the occupancy itself |
 //! | `collector` | at the feed's primary and its standby: the sum of those reports |
@@ -24,7 +24,7 @@ mod lane;
 mod listings;
 mod markers;
 
-mod outbox;
+mod record_buffer;
 mod registry;
 mod reporter;
 mod rows;
@@ -66,7 +66,7 @@ const LINGER: Duration = Duration::from_secs(3);
 /// Approximate memory of a row that has changed.
 const CHANGE_BYTES: usize = 256;
 
-/// The memory for one feed's pending changes at its primary. The node's shards share the same amount for their outboxes and reports.
+/// The memory for one feed's pending changes at its primary. The node's shards share the same amount for their buffers and reports.
 fn pending_bytes_max(bus: &Bus) -> usize {
     bus.env.memory.limit() / 32 / bus.catalogue.feeds().all().len().max(1)
 }

@@ -274,7 +274,7 @@ impl Copier {
         let serial = cx.next_serial();
         self.window_used += page.bytes;
         self.pages.insert(serial, page);
-        cx.outbox.send(self.shard, EngineMessage::Backlog(self.feed, BacklogMessage::Page(serial, messages)));
+        cx.outgoing.send(self.shard, EngineMessage::Backlog(self.feed, BacklogMessage::Page(serial, messages)));
         Some(())
     }
 
@@ -304,7 +304,7 @@ impl Copier {
 
     pub(super) fn report_lag(&mut self, cx: &mut Context, lag: u64) {
         if std::mem::replace(&mut self.reported_lag, lag) != lag {
-            cx.outbox.send(self.shard, EngineMessage::Backlog(self.feed, BacklogMessage::Lag(lag)));
+            cx.outgoing.send(self.shard, EngineMessage::Backlog(self.feed, BacklogMessage::Lag(lag)));
         }
     }
 }

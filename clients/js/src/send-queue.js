@@ -1,6 +1,6 @@
 // Publishes the messages of one channel in order, and retries them while that cannot create a duplicate.
 //
-// After a failure, the outbox waits for all outstanding results, and then starts over with the first message that can be retried. On a
+// After a failure, the queue waits for all outstanding results, and then starts over with the first message that can be retried. On a
 // WebSocket, the server skips the messages after a failed one. If one has overtaken it nevertheless, the failed one is rejected,
 // because a retry would change the order.
 //
@@ -16,9 +16,9 @@ import { toBase64 } from './payload.js';
 
 /**
  * @template Content
- * @typedef {object} OutboxOwner
+ * @typedef {object} SendQueueOwner
  * @property {import('./link.js').Link<any>} link
- * @property {Sequencer} sequencer No other outbox may use it until this one is empty.
+ * @property {Sequencer} sequencer No other queue may use it until this one is empty.
  * @property {() => Publisher<Content> | null} publisher It is `null` while there is no connection.
  * @property {(content: Content) => unknown} isDeduplicated Whether the server is known to recognize a retry of the message.
  * @property {() => void} onEmpty
@@ -61,19 +61,19 @@ let lastPipeline = 0;
 let lastRank = 0;
 
 /** @template Content */
-export class Outbox {
+export class SendQueue {
   /** The messages that are not in flight, oldest first. @type {Outgoing<Content>[]} */
   #queue = [];
   #owner;
   #isRunning = false;
   #failures = 0;
   #lastReceiptAt = -Infinity;
-  /** Limits the messages per request while the outbox searches for the one that the server refuses. */
+  /** Limits the messages per request while the queue searches for the one that the server refuses. */
   #batchMax = Infinity;
   #needsToken = false;
   #wake = () => {};
 
-  /** @param {OutboxOwner<Content>} owner */
+  /** @param {SendQueueOwner<Content>} owner */
   constructor(owner) {
     this.#owner = owner;
   }

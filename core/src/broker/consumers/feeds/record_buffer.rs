@@ -34,7 +34,7 @@ use crate::model::storage::StorageError;
 
 /// A batch ends once it has this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
-/// The bounds of the outbox's capacity in bytes, which is derived from `WRS_CLIENT_MEMORY`.
+/// The bounds of the buffer's capacity in bytes, which is derived from `WRS_CLIENT_MEMORY`.
 const CAPACITY_MIN: usize = 16 << 10;
 const CAPACITY_MAX: usize = 1 << 20;
 /// The messages of a source that has expired are taken up to this many times the capacity.
@@ -80,7 +80,7 @@ struct Sending {
 }
 
 #[derive(Debug)]
-pub(super) struct Outbox {
+pub(super) struct RecordBuffer {
     feed: ChannelId,
     records: VecDeque<Record>,
     frames: BytesMut,
@@ -114,9 +114,9 @@ fn is_outage(error: StorageError) -> bool {
     matches!(error, Unconfirmed | EngineUnavailable | EngineFull | RelayOverloaded)
 }
 
-impl Outbox {
+impl RecordBuffer {
     pub(super) fn new(bus: &Bus, feed: ChannelId) -> Self {
-        Outbox {
+        RecordBuffer {
             feed,
             records: VecDeque::new(),
             frames: BytesMut::new(),
@@ -139,12 +139,12 @@ impl Outbox {
         self.frames.len() + self.records.len() * size_of::<Record>()
     }
 
-    /// Whether the outbox accepts another batch or page, of any size.
+    /// Whether the buffer accepts another batch or page, of any size.
     pub(super) fn has_room(&self, bus: &Bus) -> bool {
         self.bytes() < CAPACITY_MIN || self.bytes() < capacity(bus)
     }
 
-    /// Whether the outbox has room for messages that cannot wait in their source.
+    /// Whether the buffer has room for messages that cannot wait in their source.
     pub(super) fn has_reserve(&self, bus: &Bus) -> bool {
         self.bytes() < RESERVE_FACTOR * capacity(bus)
     }
@@ -374,7 +374,7 @@ impl Outbox {
                 self.replace_larger_than(self.replaceable_size().unwrap_or(0).saturating_sub(1));
                 return true;
             }
-            // Refused records stay in the outbox, and are sent again.
+            // Refused records stay in the buffer, and are sent again.
             Err(error) if records > 1 && !is_outage(error) => {
                 self.batch_max = records / 2;
                 return true;

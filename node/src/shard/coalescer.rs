@@ -20,7 +20,7 @@ const CLIENT_FULL_BYTES: u32 = 16 << 10;
 /// A link with this much output is written early. This is the size of one write to a link.
 const LINK_FULL_BYTES: u32 = 64 << 10;
 
-/// A socket's state in the outbox.
+/// A socket's state in the coalescer.
 #[derive(Debug, Default)]
 pub struct PendingWrite {
     /// Whether a write is scheduled.
@@ -54,7 +54,7 @@ impl PendingWrite {
 
 /// The sockets of one shard that have something to write.
 #[derive(Debug, Default)]
-pub struct Outbox {
+pub struct Coalescer {
     links: Vec<ConnId>,
     clients: Vec<ConnId>,
     full: Vec<ConnId>,
@@ -70,7 +70,7 @@ struct Coalesced {
     bytes: usize,
 }
 
-impl Outbox {
+impl Coalescer {
     /// Schedules a write for a socket that has `bytes` more output. Zero means that a write of its existing output may
     /// now succeed.
     #[inline]
@@ -98,7 +98,7 @@ impl Outbox {
         self.full.len()
     }
 
-    /// Moves the sockets that [`Outbox::full`] counts to `into`.
+    /// Moves the sockets that [`Coalescer::full`] counts to `into`.
     pub fn take_full(&mut self, into: &mut Vec<ConnId>) {
         into.append(&mut self.full);
     }
@@ -127,82 +127,83 @@ mod tests {
         ConnId { index, generation: 0 }
     }
 
-    fn due(outbox: &mut Outbox, inputs: usize) -> Vec<u32> {
+    fn due(coalescer: &mut Coalescer, inputs: usize) -> Vec<u32> {
         let mut due = Vec::new();
-        outbox.take_due(inputs, &mut due);
+        coalescer.take_due(inputs, &mut due);
         due.iter().map(|conn| conn.index).collect()
     }
 
     #[test]
     fn idle_shard_writes_at_the_end_of_the_iteration() {
-        let (mut outbox, mut pending) = (Outbox::default(), PendingWrite::default());
-        outbox.add(conn(1), &mut pending, 10, false);
-        outbox.add(conn(1), &mut pending, 10, false);
-        assert!(!outbox.is_empty());
-        assert_eq!(due(&mut outbox, BUSY_INPUTS - 1), [1]);
-        assert!(outbox.is_empty() && pending.take() && !pending.take());
+        let (mut coalescer, mut pending) = (Coalescer::default(), PendingWrite::default());
+        coalescer.add(conn(1), &mut pending, 10, false);
+        coalescer.add(conn(1), &mut pending, 10, false);
+        assert!(!coalescer.is_empty());
+        assert_eq!(due(&mut coalescer, BUSY_INPUTS - 1), [1]);
+        assert!(coalescer.is_empty() && pending.take() && !pending.take());
     }
 
     #[test]
     fn busy_shard_delays_clients_but_not_links() {
-        let (mut outbox, mut client, mut link) = (Outbox::default(), PendingWrite::default(), PendingWrite::default());
+        let (mut coalescer, mut client, mut link) =
+            (Coalescer::default(), PendingWrite::default(), PendingWrite::default());
         for _ in 1..COALESCE_ITERATIONS {
-            outbox.add(conn(1), &mut client, 10, false);
-            outbox.add(conn(2), &mut link, 10, true);
-            assert_eq!(due(&mut outbox, COALESCE_INPUTS), [2]);
+            coalescer.add(conn(1), &mut client, 10, false);
+            coalescer.add(conn(2), &mut link, 10, true);
+            assert_eq!(due(&mut coalescer, COALESCE_INPUTS), [2]);
             assert!(link.take());
         }
-        assert_eq!(due(&mut outbox, BUSY_INPUTS), [1]);
-        assert!(client.take() && outbox.is_empty());
-        outbox.add(conn(1), &mut client, 10, false);
-        assert!(due(&mut outbox, BUSY_INPUTS).is_empty(), "coalescing starts again");
-        assert_eq!(due(&mut outbox, 0), [1], "an iteration without input");
+        assert_eq!(due(&mut coalescer, BUSY_INPUTS), [1]);
+        assert!(client.take() && coalescer.is_empty());
+        coalescer.add(conn(1), &mut client, 10, false);
+        assert!(due(&mut coalescer, BUSY_INPUTS).is_empty(), "coalescing starts again");
+        assert_eq!(due(&mut coalescer, 0), [1], "an iteration without input");
     }
 
     #[test]
     fn full_socket_is_written_early_and_only_once() {
-        let mut outbox = Outbox::default();
+        let mut coalescer = Coalescer::default();
         let mut pending = PendingWrite::default();
         let mut full = Vec::new();
-        outbox.add(conn(1), &mut pending, CLIENT_FULL_BYTES as usize - 1, false);
-        assert_eq!(outbox.full(), 0);
-        outbox.add(conn(1), &mut pending, 1, false);
-        outbox.add(conn(1), &mut pending, CLIENT_FULL_BYTES as usize, false);
-        assert_eq!(outbox.full(), 1);
-        outbox.take_full(&mut full);
+        coalescer.add(conn(1), &mut pending, CLIENT_FULL_BYTES as usize - 1, false);
+        assert_eq!(coalescer.full(), 0);
+        coalescer.add(conn(1), &mut pending, 1, false);
+        coalescer.add(conn(1), &mut pending, CLIENT_FULL_BYTES as usize, false);
+        assert_eq!(coalescer.full(), 1);
+        coalescer.take_full(&mut full);
         assert!(full == [conn(1)] && pending.take());
-        assert_eq!(due(&mut outbox, 0), [1]);
+        assert_eq!(due(&mut coalescer, 0), [1]);
         assert!(!pending.take(), "it has been written");
-        outbox.add(conn(1), &mut pending, CLIENT_FULL_BYTES as usize, false);
+        coalescer.add(conn(1), &mut pending, CLIENT_FULL_BYTES as usize, false);
         for other in 2..9 {
-            outbox.add(conn(other), &mut PendingWrite::default(), 1, false);
+            coalescer.add(conn(other), &mut PendingWrite::default(), 1, false);
         }
-        assert_eq!(due(&mut outbox, BUSY_INPUTS), [1], "full at the end of an iteration");
+        assert_eq!(due(&mut coalescer, BUSY_INPUTS), [1], "full at the end of an iteration");
     }
 
     #[test]
     fn short_iterations_coalesce_until_enough_inputs() {
-        let mut outbox = Outbox::default();
-        outbox.add(conn(1), &mut PendingWrite::default(), 10, false);
-        assert!((1..COALESCE_INPUTS / BUSY_INPUTS).all(|_| due(&mut outbox, BUSY_INPUTS).is_empty()));
-        assert_eq!(due(&mut outbox, BUSY_INPUTS), [1]);
+        let mut coalescer = Coalescer::default();
+        coalescer.add(conn(1), &mut PendingWrite::default(), 10, false);
+        assert!((1..COALESCE_INPUTS / BUSY_INPUTS).all(|_| due(&mut coalescer, BUSY_INPUTS).is_empty()));
+        assert_eq!(due(&mut coalescer, BUSY_INPUTS), [1]);
     }
 
     #[test]
     fn clients_are_written_when_half_full_on_average() {
-        let (mut outbox, mut pending) = (Outbox::default(), PendingWrite::default());
-        outbox.add(conn(1), &mut PendingWrite::default(), CLIENT_FULL_BYTES as usize - 2, false);
-        outbox.add(conn(2), &mut pending, 1, false);
-        assert!(due(&mut outbox, BUSY_INPUTS).is_empty());
-        outbox.add(conn(2), &mut pending, 1, false);
-        assert_eq!(due(&mut outbox, BUSY_INPUTS), [1, 2]);
+        let (mut coalescer, mut pending) = (Coalescer::default(), PendingWrite::default());
+        coalescer.add(conn(1), &mut PendingWrite::default(), CLIENT_FULL_BYTES as usize - 2, false);
+        coalescer.add(conn(2), &mut pending, 1, false);
+        assert!(due(&mut coalescer, BUSY_INPUTS).is_empty());
+        coalescer.add(conn(2), &mut pending, 1, false);
+        assert_eq!(due(&mut coalescer, BUSY_INPUTS), [1, 2]);
     }
 
     #[test]
     fn writable_socket_is_scheduled_without_new_output() {
-        let (mut outbox, mut pending) = (Outbox::default(), PendingWrite::default());
-        outbox.add(conn(1), &mut pending, 0, false);
-        assert_eq!(due(&mut outbox, 1), [1]);
+        let (mut coalescer, mut pending) = (Coalescer::default(), PendingWrite::default());
+        coalescer.add(conn(1), &mut pending, 0, false);
+        assert_eq!(due(&mut coalescer, 1), [1]);
         assert!(pending.take());
     }
 }

@@ -12,7 +12,7 @@ const UNSENT_BYTES_MAX = 8 * 1024 * 1024;
 /** @returns {Part} */
 const newPart = (text = '') => ({ text, events: [], eventsLength: 0 });
 
-export class StreamOutbox {
+export class StreamBuffer {
   /** A message's events follow its text, so text after an event starts a new part. @type {Part[]} */
   #parts = [];
   #bytes = 0;
@@ -83,7 +83,7 @@ export class StreamOutbox {
       : part.events.splice(0, countFitting(part.events, text.length, text ? 0 : this.#eventBytesMax));
     for (const json of events) part.eventsLength -= json.length + 1;
     if (!part.text && !part.events.length) this.#parts.shift();
-    // A surrogate pair that was written in halves has been counted too high, so an empty outbox starts again at 0.
+    // A surrogate pair that was written in halves has been counted too high, so an empty buffer starts again at 0.
     this.#bytes = this.hasOutput ? this.#bytes - Buffer.byteLength(text + events.join('')) : 0;
     /** @type {Content} */
     const content = {

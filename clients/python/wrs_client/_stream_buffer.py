@@ -48,7 +48,7 @@ class _Part:
         return taken
 
 
-class StreamOutbox:
+class StreamBuffer:
     """Any thread can use it. The methods that add content return whether the next message may now be due earlier."""
 
     def __init__(self) -> None:

@@ -12,12 +12,12 @@ pub(crate) const CREDIT_STEP: usize = 256 << 10;
 const WINDOW_BYTES: usize = 4 << 20;
 
 #[derive(Debug, Default)]
-pub(in crate::redis) struct Outbox {
+pub(in crate::redis) struct ShardQueue {
     messages: Vec<(ShardId, EngineMessage)>,
     uncredited: BoxedMap<ShardId, usize>,
 }
 
-impl Outbox {
+impl ShardQueue {
     pub(in crate::redis) fn send(&mut self, shard: ShardId, message: impl Into<EngineMessage>) {
         let message = message.into();
         match &message {
