@@ -1,4 +1,7 @@
-//! The encoding of a definition in the engine. It is built from the encodings of channels and webhooks in the log.
+//! The binary format in which relays store a shared channel's feed settings and webhooks (its [`Definition`]) in Redis.
+//!
+//! It is a flag that says whether the channel is a feed, then the feed's id and settings if so, and then a counted list of webhooks, each
+//! with its id and options. The parts have the encodings of the Raft log. The caller stores the name and the revision beside these bytes.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -8,7 +11,6 @@ use crate::model::definition::Definition;
 use crate::model::name::ChannelName;
 use crate::webhook::{Hook, HookId};
 
-/// Writes everything but the revision.
 pub(crate) fn encode(definition: &Definition) -> BytesMut {
     let mut out = BytesMut::new();
     out.put_u8(definition.feed.is_some().into());
@@ -24,7 +26,7 @@ pub(crate) fn encode(definition: &Definition) -> BytesMut {
     out
 }
 
-/// Ignores further bytes, so that a later version can add fields.
+/// Returns `None` if the bytes are invalid. Trailing bytes are ignored, so that a later release can append fields.
 pub(crate) fn decode(name: &ChannelName, revision: u64, bytes: Bytes) -> Option<Definition> {
     let reader = &mut Reader::new(bytes);
     let feed = if reader.flag()? { Some(channel_codec::read_whole(reader)?) } else { None };
@@ -33,6 +35,7 @@ pub(crate) fn decode(name: &ChannelName, revision: u64, bytes: Bytes) -> Option<
         let hook = hooks::read_hook(reader)?;
         Some((id, Hook { options: hook_options::read_options(reader)?, ..hook }))
     })?;
+    // Each relay creates this channel in its catalogue, so it must be one that the API could have created.
     let is_valid = feed.as_ref().is_none_or(|(_, channel)| {
         channel.is_shared_feed()
             && channel.history.is_some()

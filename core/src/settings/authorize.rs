@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::Secret;
-use super::value::Read;
+use super::value::Parsed;
 
 /// The lengths of a key that Standard Webhooks allows, in bytes.
 const KEY_BYTES: RangeInclusive<usize> = 24..=64;
@@ -28,7 +28,7 @@ fn key(secret: &[u8]) -> Option<Vec<u8>> {
     STANDARD.decode(secret.strip_prefix(b"whsec_")?).ok().filter(|key| KEY_BYTES.contains(&key.len()))
 }
 
-pub(super) fn secret(text: &str) -> Read<Option<Secret>> {
+pub(super) fn secret(text: &str) -> Parsed<Option<Secret>> {
     match key(text.as_bytes()) {
         Some(_) => Ok(Some(Secret::new(text))),
         None => Err("must be whsec_ followed by the Base64 of 24 to 64 bytes; generate one with: \

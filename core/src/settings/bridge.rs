@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use percent_encoding::percent_decode_str;
 
-use super::value::Read;
+use super::value::Parsed;
 use super::{NodeAddress, Secret};
 use crate::base::text;
 
@@ -131,7 +131,7 @@ pub struct BridgeSettings {
 }
 
 /// Refuses a password that is an unresolved reference.
-fn refuse_references(text: &str) -> Read<()> {
+fn refuse_references(text: &str) -> Parsed<()> {
     urls(text).try_for_each(|(url, query)| {
         let credentials = url.split_once("://").and_then(|(_, rest)| Some(rest.rsplit_once('@')?.0));
         let sentinel = query.split('&').filter_map(|parameter| parameter.strip_prefix("sentinel_password="));
@@ -141,12 +141,12 @@ fn refuse_references(text: &str) -> Read<()> {
 
 impl BridgeSettings {
     /// Reads a list of URLs. A parameter of any URL applies to all. The error never quotes the text.
-    pub(super) fn read(text: &str) -> Read<Self> {
+    pub(super) fn read(text: &str) -> Parsed<Self> {
         refuse_references(text)?;
         Self::read_list(text, false)
     }
 
-    fn read_list(text: &str, has_sentinels: bool) -> Read<Self> {
+    fn read_list(text: &str, has_sentinels: bool) -> Parsed<Self> {
         let (mut sentinel, redis_port) = (None, if has_sentinels { 26_379 } else { 6_379 });
         let (mut sentinel_user, mut sentinel_password) = (None, None);
         let invalid = || {
@@ -205,7 +205,7 @@ impl BridgeSettings {
     }
 
     /// Reads `WRS_ENGINE`. Unlike pub/sub, keys belong to a database, so another one than 0 cannot be ignored.
-    pub(super) fn read_engine(text: &str) -> Read<Self> {
+    pub(super) fn read_engine(text: &str) -> Parsed<Self> {
         refuse_references(text)?;
         let is_default_database = |(url, _): (&str, &str)| {
             let address = url.rsplit('@').next().unwrap_or(url);

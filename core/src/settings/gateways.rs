@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::NodeAddress;
-use super::value::Read;
+use super::value::Parsed;
 use crate::base::name::{ChannelName, is_segment};
 use crate::base::text::shorten;
 
@@ -25,7 +25,7 @@ impl Tunnel {
     }
 }
 
-pub(super) fn parse_tunnels(text: &str) -> Read<Vec<Tunnel>> {
+pub(super) fn parse_tunnels(text: &str) -> Parsed<Vec<Tunnel>> {
     let mut tunnels: Vec<Tunnel> = Vec::new();
     for entry in text.split(|c: char| c == ',' || c.is_whitespace()).filter(|entry| !entry.is_empty()) {
         let parsed =
@@ -55,7 +55,7 @@ pub(crate) struct DefaultNamespaces {
     pub(crate) procedures: String,
 }
 
-pub(super) fn parse_namespaces(text: &str) -> Read<Option<Arc<DefaultNamespaces>>> {
+pub(super) fn parse_namespaces(text: &str) -> Parsed<Option<Arc<DefaultNamespaces>>> {
     let (channels, procedures) = text.split_once(',').map(|(a, b)| (a.trim(), b.trim())).unwrap_or_default();
     if !is_segment(channels) || !is_segment(procedures) {
         return Err("must be two namespaces, for channels and for procedures, such as chat,rpc".to_owned());

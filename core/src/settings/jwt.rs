@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::Secret;
 use super::expansion::first_reference;
 use super::toml_json::KeyLines;
-use super::value::{self, Read};
+use super::value::{self, Parsed};
 use crate::base::duration;
 use crate::base::error_list::ErrorList;
 use crate::base::text::shorten;
@@ -95,7 +95,7 @@ impl NamespaceSource {
     }
 }
 
-pub(super) fn secret(text: &str) -> Read<Option<Secret>> {
+pub(super) fn secret(text: &str) -> Parsed<Option<Secret>> {
     super::reference::refuse(text)?;
     if text.len() < JWT_SECRET_BYTES_MIN {
         return Err(format!("must be at least {JWT_SECRET_BYTES_MIN} bytes; generate one with: openssl rand -hex 32"));
@@ -108,29 +108,29 @@ pub(super) fn secret(text: &str) -> Read<Option<Secret>> {
     })
 }
 
-pub(super) fn key_source(text: &str) -> Read<Option<KeySource>> {
+pub(super) fn key_source(text: &str) -> Parsed<Option<KeySource>> {
     if text.starts_with(['{', '[']) || text.starts_with("-----") {
         return Err("must be the URL or the path of a JWK set or a PEM file, not the keys themselves".to_owned());
     }
     if text.contains("://") {
-        let url = value::url(text).map_err(|_| "must be an http or https URL, or the path of a file")?;
+        let url = value::url_list(text).map_err(|_| "must be an http or https URL, or the path of a file")?;
         return Ok(Some(KeySource::Url(url)));
     }
     Ok(value::path(text)?.map(KeySource::File))
 }
 
-pub(super) fn namespaces(text: &str) -> Read<NamespaceSource> {
+pub(super) fn namespaces(text: &str) -> Parsed<NamespaceSource> {
     if text.starts_with(['{', '[']) {
         return Ok(NamespaceSource { json: Some(text.to_owned()), ..NamespaceSource::default() });
     }
     Ok(NamespaceSource { path: value::path(text)?, ..NamespaceSource::default() })
 }
 
-pub(super) fn claims(text: &str) -> Read<Vec<String>> {
+pub(super) fn claims(text: &str) -> Parsed<Vec<String>> {
     value::list(text, |claim| Some(claim.to_owned()), "names of claims")
 }
 
-pub(super) fn duration(text: &str, min_secs: u64, max_days: u64) -> Read<Duration> {
+pub(super) fn duration(text: &str, min_secs: u64, max_days: u64) -> Parsed<Duration> {
     let millis = duration::within(duration::millis(text), &(min_secs * 1_000..=max_days * 86_400_000));
     millis.map(Duration::from_millis).map_err(|error| {
         let allowed = format!("a duration from {min_secs}s to {max_days}d, such as 30s, 15m or 12h");

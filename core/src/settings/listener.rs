@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::AddressBlock;
-use super::value::{self, Read};
+use super::value::{self, Parsed};
 use crate::base::cursor::{Since, TIME, parse_rfc_3339};
 use crate::base::error_list::ErrorList;
 use crate::base::id::ChannelId;
@@ -29,7 +29,7 @@ pub(crate) enum StartPosition {
 }
 
 impl StartPosition {
-    fn parse(given: &str) -> Read<Self> {
+    fn parse(given: &str) -> Parsed<Self> {
         let time = || parse_rfc_3339(&percent_encoding::percent_decode_str(given).decode_utf8_lossy());
         let position = Since::read(given).map(StartPosition::Since);
         position
@@ -140,7 +140,7 @@ impl Listener {
         self.from.is_empty() || self.from.iter().any(|block| block.contains(peer))
     }
 
-    fn parse(url: &str, id_length: usize) -> Read<Self> {
+    fn parse(url: &str, id_length: usize) -> Parsed<Self> {
         let (scheme, rest) = url.split_once("://").ok_or_else(|| format!("expected a URL such as {EXAMPLE}"))?;
         let Some((_, protocol)) = SCHEMES.into_iter().find(|(known, _)| scheme.eq_ignore_ascii_case(known)) else {
             let known = SCHEMES.map(|(known, _)| known).join(", ");
@@ -194,9 +194,9 @@ impl Listener {
         Ok(listener)
     }
 
-    fn set(&mut self, name: &str, text: &str) -> Read<()> {
+    fn set(&mut self, name: &str, text: &str) -> Parsed<()> {
         // As in the API's URLs, a name without a value means true.
-        let switch = || if text.is_empty() { Ok(true) } else { value::switch(text) };
+        let switch = || if text.is_empty() { Ok(true) } else { value::boolean(text) };
         let (name, known) = (name.to_ascii_lowercase(), self.protocol.parameters());
         match known.iter().find(|known| **known == name).copied().unwrap_or_default() {
             "may" => self.permissions = parse_permissions(text).ok_or("must be send, receive or send,receive")?,
@@ -204,7 +204,7 @@ impl Listener {
             "pull" => self.pull = switch()?,
             "tls" => self.is_tls = switch()?,
             "since" => self.since = StartPosition::parse(text)?,
-            "from" => self.from = value::blocks(text)?,
+            "from" => self.from = value::cidr_list(text)?,
             _ => return Err(format!("is not a parameter; use {}", known.join(", ").replace(", tls", " or tls"))),
         }
         Ok(())
@@ -220,7 +220,7 @@ fn parse_permissions(text: &str) -> Option<ListenerPermissions> {
 }
 
 /// Parses the value of `WRS_LISTEN`.
-pub(super) fn parse_list(text: &str, id_length: usize) -> Read<Vec<Listener>> {
+pub(super) fn parse_list(text: &str, id_length: usize) -> Parsed<Vec<Listener>> {
     let urls = split_urls(text);
     if urls.len() > Listener::COUNT_MAX {
         return Err(format!("must have at most {} URLs", Listener::COUNT_MAX));

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use percent_encoding::percent_decode_str;
 
-use super::value::Read;
+use super::value::Parsed;
 use super::{AddressBlock, NodeAddress, Secret};
 
 /// An HTTP proxy that supports `CONNECT`.
@@ -20,7 +20,7 @@ pub struct Proxy {
 
 impl Proxy {
     /// Reads `http://[user:password@]host[:port]`. The error never quotes the text.
-    pub(super) fn read(text: &str) -> Read<Self> {
+    pub(super) fn read(text: &str) -> Parsed<Self> {
         let invalid = || "must be http://HOST:PORT or http://USER:PASSWORD@HOST:PORT".to_owned();
         let (_, rest) =
             text.split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("http")).ok_or_else(invalid)?;

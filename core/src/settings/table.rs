@@ -4,7 +4,7 @@
 
 use super::jwt;
 use super::rules::Rules;
-use super::value::{self as v, Read};
+use super::value::{self as v, Parsed};
 use super::variable::{Shape, Variable, switch, value};
 use crate::base::text;
 
@@ -41,7 +41,7 @@ macro_rules! secret_file {
 }
 
 /// Keeps what was read.
-fn put<T>(slot: &mut T, read: Read<T>) -> Read<()> {
+fn put<T>(slot: &mut T, read: Parsed<T>) -> Parsed<()> {
     *slot = read?;
     Ok(())
 }
@@ -99,7 +99,7 @@ const SERVICE: &[Variable] = &[
         "PORT",
         "WRS_API_PORT",
         "Port that clients use to reach the service. Set it when a proxy or a container maps the port.",
-        |d, t| put(&mut d.config.public_api_port, v::small(t, 1, u16::MAX).map(Some)),
+        |d, t| put(&mut d.config.public_api_port, v::integer_u16(t, 1, u16::MAX).map(Some)),
     ),
     value(
         "WRS_DOMAIN",
@@ -112,19 +112,19 @@ const SERVICE: &[Variable] = &[
     ),
     // Fewer than 8 digits (32 bits) could be guessed. 128 digits (512 bits) are more than anyone needs, and still fit in a URL.
     value("WRS_TOKEN_LENGTH", "DIGITS", "16", "Length of a channel token in hex digits, 8 to 128.", |d, t| {
-        put(&mut d.config.token_length, v::length(t, 8, 128))
+        put(&mut d.config.token_length, v::integer_usize(t, 8, 128))
     }),
     value(
         "WRS_ID_LENGTH",
         "DIGITS",
         "4",
         "Length of each half of a channel id in hex digits, 1 to 16. Must be the same on all nodes, and match stored channels.",
-        |d, t| put(&mut d.config.id_length, v::length(t, 1, 16)),
+        |d, t| put(&mut d.config.id_length, v::integer_usize(t, 1, 16)),
     ),
     switch(
         "WRS_ESCAPES",
         "Allow escapes such as !3A in the names of channels. First pass all ids in them through segment().",
-        |d, t| put(&mut d.config.escapes, v::switch(t)),
+        |d, t| put(&mut d.config.escapes, v::boolean(t)),
     ),
     value(
         "WRS_README_PATH",
@@ -142,7 +142,7 @@ const AUTHENTICATION: &[Variable] = &[
         "true with WRS_AUTH_TOKEN",
         "Require the API token for requests that match WRS_AUTH_RESOURCES. Set it to false to let other machines and \
          other sites' pages create, list and delete channels without a token.",
-        |d, t| put(&mut d.auth, v::switch(t).map(Some)),
+        |d, t| put(&mut d.auth, v::boolean(t).map(Some)),
     )
     .flags(&["-a", "--auth"]),
     value("WRS_AUTH_TOKEN", "TOKEN", "none", "The API token. Client commands send it to the node.", |d, t| {
@@ -265,7 +265,7 @@ const TLS: &[Variable] = &[
         "",
         "true with WRS_SSL_CERT_PATH",
         "Serve HTTPS and WSS, with WRS_SSL_CERT_PATH and WRS_SSL_KEY_PATH.",
-        |d, t| put(&mut d.ssl, v::switch(t).map(Some)),
+        |d, t| put(&mut d.ssl, v::boolean(t).map(Some)),
     )
     .flags(&["-s", "--ssl"]),
     value("WRS_SSL_CERT_PATH", "PATH", "none", "TLS certificate chain in PEM format. Reloaded on SIGHUP.", |d, t| {
@@ -280,7 +280,7 @@ const TLS: &[Variable] = &[
         "WRS_SSL",
         "Use https and wss in links on the web pages and for polling WRS_DOMAIN. Set it when a proxy terminates \
          TLS.",
-        |d, t| put(&mut d.public_ssl, v::switch(t).map(Some)),
+        |d, t| put(&mut d.public_ssl, v::boolean(t).map(Some)),
     ),
 ];
 
@@ -319,7 +319,7 @@ const LIMITS: &[Variable] = &[
         |d, t| put(&mut d.unsent, v::size(t, 1, 1024 * GIB).map(Some)),
     ),
     value("WRS_MAX_SUBSCRIPTIONS", "N", "256", "Maximum number of channels of one connection on /connect.", |d, t| {
-        put(&mut d.config.subscriptions_max, v::length(t, 1, 4_096))
+        put(&mut d.config.subscriptions_max, v::integer_usize(t, 1, 4_096))
     }),
     value(
         "WRS_CLIENT_MEMORY",
@@ -358,38 +358,38 @@ const LIMITS: &[Variable] = &[
         "COUNT",
         "1000000",
         "Maximum number of channels in the cluster. Simultaneous creations on several nodes can exceed it.",
-        |d, t| put(&mut d.config.channels_max, v::whole(t, 1, COUNT_MAX)),
+        |d, t| put(&mut d.config.channels_max, v::integer(t, 1, COUNT_MAX)),
     ),
     value("WRS_MAX_CLIENTS", "COUNT", "derived from ulimit -n", "Maximum number of clients on this node.", |d, t| {
-        put(&mut d.clients_max, v::whole(t, 1, COUNT_MAX).map(Some))
+        put(&mut d.clients_max, v::integer(t, 1, COUNT_MAX).map(Some))
     }),
     value(
         "WRS_MAX_MESSAGE_RATE",
         "RATE",
         "0 (off)",
         "Maximum messages per second from one client. The node pauses reading from a faster client.",
-        |d, t| put(&mut d.config.message_rate_max, v::whole(t, 0, RATE_MAX)),
+        |d, t| put(&mut d.config.message_rate_max, v::integer(t, 0, RATE_MAX)),
     ),
     value(
         "WRS_MAX_CREATE_RATE",
         "RATE",
         "0 (off)",
         "Maximum channels created per second from one IP address. Further requests get HTTP 429. First use with the API token is exempt.",
-        |d, t| put(&mut d.config.create_rate_max, v::whole(t, 0, RATE_MAX)),
+        |d, t| put(&mut d.config.create_rate_max, v::integer(t, 0, RATE_MAX)),
     ),
     value(
         "WRS_MAX_CLIENTS_PER_ADDRESS",
         "COUNT",
         "0 (off)",
         "Maximum number of clients from one IP address on this node.",
-        |d, t| put(&mut d.config.clients_per_address_max, v::whole(t, 0, COUNT_MAX)),
+        |d, t| put(&mut d.config.clients_per_address_max, v::integer(t, 0, COUNT_MAX)),
     ),
     value(
         "WRS_MAX_CLIENTS_PER_USER",
         "COUNT",
         "0 (off)",
         "Maximum number of connections and streams of one user on this node.",
-        |d, t| put(&mut d.config.clients_per_user_max, v::whole(t, 0, COUNT_MAX)),
+        |d, t| put(&mut d.config.clients_per_user_max, v::integer(t, 0, COUNT_MAX)),
     ),
     value(
         "WRS_TRUSTED_PROXIES",
@@ -397,7 +397,7 @@ const LIMITS: &[Variable] = &[
         "none",
         "Proxies whose X-Forwarded-For header is trusted. Takes IP addresses or CIDR ranges, such as 10.0.0.0/8 or \
          ::1.",
-        |d, t| put(&mut d.config.trusted_proxies, v::blocks(t)),
+        |d, t| put(&mut d.config.trusted_proxies, v::cidr_list(t)),
     )
     .shape(LIST),
 ];
@@ -450,7 +450,7 @@ const WEB: &[Variable] = &[
     switch(
         "WRS_BROWSER_ONLY",
         "Also allow creating and deleting channels with GET requests, as from an address bar.",
-        |d, t| put(&mut d.config.browser_only, v::switch(t)),
+        |d, t| put(&mut d.config.browser_only, v::boolean(t)),
     ),
     value(
         "WRS_ALLOWED_ORIGINS",
@@ -471,7 +471,7 @@ const WEB: &[Variable] = &[
     switch(
         "WRS_HOOKS",
         "Enable webhooks for channels that have a history. Set it on every node of a cluster.",
-        |d, t| put(&mut d.config.hooks, v::switch(t)),
+        |d, t| put(&mut d.config.hooks, v::boolean(t)),
     ),
     value(
         "WRS_HOOKS_ALLOW",
@@ -479,7 +479,7 @@ const WEB: &[Variable] = &[
         "none",
         "Private IP addresses or CIDR ranges that webhooks may call, such as 10.0.0.0/8. Otherwise only public \
          addresses are allowed.",
-        |d, t| put(&mut d.config.hooks_allow, v::blocks(t)),
+        |d, t| put(&mut d.config.hooks_allow, v::cidr_list(t)),
     )
     .shape(LIST),
     value(
@@ -496,7 +496,7 @@ const WEB: &[Variable] = &[
         "ADDRESSES",
         "none",
         "IP addresses or CIDR ranges that webhooks call directly, without WRS_HOOKS_PROXY.",
-        |d, t| put(&mut d.config.hooks_no_proxy, v::blocks(t)),
+        |d, t| put(&mut d.config.hooks_no_proxy, v::cidr_list(t)),
     )
     .shape(LIST),
     value(
@@ -515,11 +515,11 @@ const WEB: &[Variable] = &[
         "none",
         "URL that receives Pusher webhooks, such as channel_occupied and member_added. Add ID:URL, after a space, \
          for each app with its own URL.",
-        |d, t| put(&mut d.config.pusher_hook, v::url(t).map(Some)),
+        |d, t| put(&mut d.config.pusher_hook, v::url_list(t).map(Some)),
     )
     .shape(LIST),
     value("WRS_PUSHER_CLIENT_EVENTS", "", "true", "Allow Pusher clients to send client events.", |d, t| {
-        put(&mut d.config.pusher_client_events, v::switch(t))
+        put(&mut d.config.pusher_client_events, v::boolean(t))
     }),
     value(
         "WRS_BRIDGE",
@@ -566,16 +566,16 @@ const WEB: &[Variable] = &[
     )
     .shape(LIST),
     switch("WRS_DEFLATE", "Enable WebSocket compression (permessage-deflate).", |d, t| {
-        put(&mut d.config.deflate, v::switch(t))
+        put(&mut d.config.deflate, v::boolean(t))
     }),
 ];
 
 const GATEWAYS: &[Variable] = &[
     switch("WRS_HTTP2", "Serve HTTP/2 on the API port, with or without TLS.", |d, t| {
-        put(&mut d.config.gateways.http2, v::switch(t))
+        put(&mut d.config.gateways.http2, v::boolean(t))
     }),
     switch("WRS_GRPC", "Serve gRPC and gRPC-Web on the API port. This also enables HTTP/2.", |d, t| {
-        put(&mut d.config.gateways.grpc, v::switch(t))
+        put(&mut d.config.gateways.grpc, v::boolean(t))
     }),
     value(
         "WRS_TUNNELS",
@@ -586,10 +586,10 @@ const GATEWAYS: &[Variable] = &[
     )
     .shape(LIST),
     switch("WRS_SOCKJS", "Serve SockJS at /sockjs and /channels/CHANNEL/sockjs.", |d, t| {
-        put(&mut d.config.gateways.sockjs, v::switch(t))
+        put(&mut d.config.gateways.sockjs, v::boolean(t))
     }),
     switch("WRS_JSONP", "Allow the callback parameter on long polls, and SockJS's JSONP transport.", |d, t| {
-        put(&mut d.config.gateways.jsonp, v::switch(t))
+        put(&mut d.config.gateways.jsonp, v::boolean(t))
     }),
     value(
         "WRS_SOCKETCLUSTER",
@@ -604,10 +604,10 @@ const GATEWAYS: &[Variable] = &[
 
 const MACHINE: &[Variable] = &[
     value("WRS_SHARDS", "COUNT", "one per core", "Number of worker threads (shards), 1 to 1024.", |d, t| {
-        put(&mut d.shards, v::small(t, 1, super::SHARDS_MAX).map(Some))
+        put(&mut d.shards, v::integer_u16(t, 1, super::SHARDS_MAX).map(Some))
     }),
-    switch("WRS_PIN", "Pin each worker thread to a CPU core.", |d, t| put(&mut d.config.pin, v::switch(t))),
-    switch("WRS_DEBUG", "Include debug events in the log.", |d, t| put(&mut d.config.debug, v::switch(t))),
+    switch("WRS_PIN", "Pin each worker thread to a CPU core.", |d, t| put(&mut d.config.pin, v::boolean(t))),
+    switch("WRS_DEBUG", "Include debug events in the log.", |d, t| put(&mut d.config.debug, v::boolean(t))),
     value("WRS_LOG_FORMAT", "FORMAT", "text", "Log format: text or json.", |d, t| {
         put(&mut d.config.log_format, v::log_format(t))
     }),
@@ -627,28 +627,28 @@ const CLUSTER: &[Variable] = &[
         "MS",
         "300",
         "Interval between heartbeats from the leader. Must be less than WRS_NODE_MIN_ELECTION_TIMEOUT.",
-        |d, t| put(&mut d.config.heartbeat, v::original_millis(t, 1, DAY)),
+        |d, t| put(&mut d.config.heartbeat, v::legacy_millis(t, 1, DAY)),
     ),
     value(
         "WRS_NODE_MIN_ELECTION_TIMEOUT",
         "MS",
         "2000",
         "Minimum time without a heartbeat before a node starts an election.",
-        |d, t| put(&mut d.config.election_timeout_min, v::original_millis(t, 1, DAY)),
+        |d, t| put(&mut d.config.election_timeout_min, v::legacy_millis(t, 1, DAY)),
     ),
     value(
         "WRS_NODE_MAX_ELECTION_TIMEOUT",
         "MS",
         "3000",
         "Maximum time without a heartbeat before a node starts an election.",
-        |d, t| put(&mut d.config.election_timeout_max, v::original_millis(t, 1, DAY)),
+        |d, t| put(&mut d.config.election_timeout_max, v::legacy_millis(t, 1, DAY)),
     ),
     value(
         "WRS_NODE_SNAPSHOT_LENGTH",
         "ENTRIES",
         "10000",
         "Minimum number of Raft log entries between snapshots.",
-        |d, t| put(&mut d.config.snapshot_length, v::whole(t, 1, COUNT_MAX)),
+        |d, t| put(&mut d.config.snapshot_length, v::integer(t, 1, COUNT_MAX)),
     )
     .aliases(&["WRS_NODE_SNAPSHOT_LENGHT"]),
     value(
@@ -677,7 +677,7 @@ const CLUSTER: &[Variable] = &[
         "MS",
         "6000",
         "Maximum random delay before a node without WRS_SEEDS looks for a cluster to join at WRS_DOMAIN.",
-        |d, t| put(&mut d.config.startup_delay_max, v::original_millis(t, 0, DAY)),
+        |d, t| put(&mut d.config.startup_delay_max, v::legacy_millis(t, 0, DAY)),
     ),
     value(
         "WRS_SEEDS",
@@ -685,7 +685,7 @@ const CLUSTER: &[Variable] = &[
         "none",
         "Nodes to form a cluster with. Takes the host:port of each node, or one DNS name that resolves to all of \
          them. Setting it turns off polling of WRS_DOMAIN.",
-        |d, t| put(&mut d.config.seeds, v::nodes(t)),
+        |d, t| put(&mut d.config.seeds, v::node_list(t)),
     )
     .shape(LIST),
     value(
@@ -693,7 +693,7 @@ const CLUSTER: &[Variable] = &[
         "COUNT",
         "none",
         "Number of nodes to expect when WRS_SEEDS is a single DNS name.",
-        |d, t| put(&mut d.config.cluster_size, v::small(t, 1, 1024).map(Some)),
+        |d, t| put(&mut d.config.cluster_size, v::integer_u16(t, 1, 1024).map(Some)),
     ),
     value(
         "WRS_CLUSTER_SECRET",

@@ -1,6 +1,7 @@
-//! One text of one variable → its value, or a clause that says what is allowed.
+//! The parsers for the values of settings. `table` assigns one to each setting.
 //!
-//! The clause follows the variable's name in an error; it never repeats the text, which may be a token.
+//! An error is the end of a sentence, such as "must be true or false", and the caller puts the setting's name before it. It never quotes
+//! the input, which may be a secret.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -11,34 +12,32 @@ use super::{AddressBlock, LogFormat, NodeAddress, Origin, Origins, PusherApp, Se
 use crate::base::duration::{self, DurationError};
 use crate::base::text::{self, is_same_name};
 
-/// What a text was read as, or what is allowed in its place.
-pub(super) type Read<T> = Result<T, String>;
+/// A value, or what the input must be instead.
+pub(super) type Parsed<T> = Result<T, String>;
 
-/// Entries in a list of addresses, origins or seeds, at most.
+/// The maximum number of entries in a list.
 const LIST_MAX: usize = 256;
-/// The longest token or shared secret, in bytes: it must fit into a request's head.
+/// The maximum length of a token or secret, which must fit into an HTTP header.
 const SECRET_BYTES_MAX: usize = 1_024;
 
-/// A whole number in decimal digits.
-pub(super) fn whole(text: &str, min: u64, max: u64) -> Read<u64> {
+/// A decimal integer from `min` to `max`.
+pub(super) fn integer(text: &str, min: u64, max: u64) -> Parsed<u64> {
     text::whole(text)
         .filter(|n| (min..=max).contains(n))
         .ok_or_else(|| format!("must be a whole number from {min} to {max}"))
 }
 
-/// A number of hexadecimal digits.
-pub(super) fn length(text: &str, min: u64, max: u64) -> Read<usize> {
-    whole(text, min, max).map(|n| usize::try_from(n).unwrap_or(usize::MAX))
+pub(super) fn integer_usize(text: &str, min: u64, max: u64) -> Parsed<usize> {
+    integer(text, min, max).map(|n| usize::try_from(n).unwrap_or(usize::MAX))
 }
 
-/// A number of at most sixteen bits.
-pub(super) fn small(text: &str, min: u16, max: u16) -> Read<u16> {
-    whole(text, min.into(), max.into()).map(|n| u16::try_from(n).unwrap_or(max))
+pub(super) fn integer_u16(text: &str, min: u16, max: u16) -> Parsed<u16> {
+    integer(text, min.into(), max.into()).map(|n| u16::try_from(n).unwrap_or(max))
 }
 
-/// A port to listen on; 0 lets the system choose.
-pub(super) fn port(text: &str) -> Read<u16> {
-    small(text, 0, u16::MAX).map_err(|why| {
+/// A port to listen on. With 0, the system chooses one.
+pub(super) fn port(text: &str) -> Parsed<u16> {
+    integer_u16(text, 0, u16::MAX).map_err(|why| {
         let from_kubernetes = text.contains("://");
         let hint = ". Kubernetes sets this variable for a Service with a matching name. Rename the Service or set \
                     enableServiceLinks to false";
@@ -46,51 +45,50 @@ pub(super) fn port(text: &str) -> Read<u16> {
     })
 }
 
-/// One of the server's own timeouts, from `min` to `max` ms.
-pub(super) fn millis(text: &str, min: u64, max: u64) -> Read<Duration> {
+/// A duration from `min` to `max` ms. A number without a unit is refused below 1,000, because it may be meant as seconds.
+pub(super) fn millis(text: &str, min: u64, max: u64) -> Parsed<Duration> {
     millis_within(duration::timeout_millis(text), min, max)
 }
 
-/// Like [`millis`], for a variable of the original service. Any bare number is in milliseconds.
-pub(super) fn original_millis(text: &str, min: u64, max: u64) -> Read<Duration> {
+/// Like [`millis`], for a setting that has always taken plain milliseconds, so that no number needs a unit.
+pub(super) fn legacy_millis(text: &str, min: u64, max: u64) -> Parsed<Duration> {
     millis_within(duration::wait_millis(text), min, max)
 }
 
-fn millis_within(parsed: Result<u64, DurationError>, min: u64, max: u64) -> Read<Duration> {
+fn millis_within(parsed: Result<u64, DurationError>, min: u64, max: u64) -> Parsed<Duration> {
     duration::within(parsed, &(min..=max)).map(Duration::from_millis).map_err(|error| {
         format!("must be {}", error.expected(&format!("from {min} to {max} ms, such as 500ms, 10s, 5m, 2h or 1d")))
     })
 }
 
 /// Like [`millis`], or 0 for none.
-pub(super) fn millis_or_none(text: &str, min: u64, max: u64) -> Read<Option<Duration>> {
+pub(super) fn millis_or_none(text: &str, min: u64, max: u64) -> Parsed<Option<Duration>> {
     if duration::millis(text) == Ok(0) {
         return Ok(None);
     }
     millis(text, min, max).map(Some).map_err(|why| format!("{why}, or 0 to disable"))
 }
 
-/// Bytes, plain or with a unit.
-pub(super) fn size(text: &str, min: u64, max: u64) -> Read<usize> {
+/// A size in bytes, with an optional unit.
+pub(super) fn size(text: &str, min: u64, max: u64) -> Parsed<usize> {
     text::size(text)
         .filter(|n| (min..=max).contains(n))
         .and_then(|n| usize::try_from(n).ok())
         .ok_or_else(|| format!("must be from {min} to {max} bytes, as a number or with a unit (64KiB, 64K, 10MB, 1GB)"))
 }
 
-/// Yes or no.
-pub(super) fn switch(text: &str) -> Read<bool> {
+pub(super) fn boolean(text: &str) -> Parsed<bool> {
     text::switch(text).ok_or_else(|| "must be true or false (or yes/no, on/off, 1/0)".to_owned())
 }
 
 /// An IP address to listen on.
-pub(super) fn ip(text: &str) -> Read<IpAddr> {
+pub(super) fn ip(text: &str) -> Parsed<IpAddr> {
     let bare = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')).unwrap_or(text);
     bare.parse().map_err(|_| "must be an IP address, such as 127.0.0.1, 0.0.0.0 or ::".to_owned())
 }
 
-/// A host name or an address, as written in a URL: an IPv6 address gets brackets.
-pub(super) fn domain(text: &str) -> Read<String> {
+/// A host name or an IP address. The result goes into URLs, so an IPv6 address gets brackets.
+pub(super) fn domain(text: &str) -> Parsed<String> {
     let bare = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')).unwrap_or(text);
     match bare.parse::<IpAddr>() {
         Ok(IpAddr::V6(v6)) => Ok(format!("[{v6}]")),
@@ -99,47 +97,46 @@ pub(super) fn domain(text: &str) -> Read<String> {
     }
 }
 
-/// A path. Whether anything is there, the adapter will see.
-pub(super) fn path(text: &str) -> Read<Option<PathBuf>> {
+/// A file path. The core does no I/O, so the host checks later whether it exists.
+pub(super) fn path(text: &str) -> Parsed<Option<PathBuf>> {
     if text.contains('\0') { Err("must be a path".to_owned()) } else { Ok(Some(PathBuf::from(text))) }
 }
 
 /// A token that clients send in a header or a query.
-pub(super) fn token(text: &str) -> Read<Option<Secret>> {
+pub(super) fn token(text: &str) -> Parsed<Option<Secret>> {
     reference::refuse(text)?;
-    let legal = text.len() <= SECRET_BYTES_MAX && text.bytes().all(|b| b.is_ascii_graphic());
-    legal
+    let is_valid = text.len() <= SECRET_BYTES_MAX && text.bytes().all(|b| b.is_ascii_graphic());
+    is_valid
         .then(|| Some(Secret::new(text)))
         .ok_or_else(|| format!("must be at most {SECRET_BYTES_MAX} visible ASCII characters without spaces"))
 }
 
-/// A secret that nodes share.
-pub(super) fn secret(text: &str) -> Read<Option<Secret>> {
+/// A key for signatures. Unlike a token, it is never sent, so it can have any characters.
+pub(super) fn secret(text: &str) -> Parsed<Option<Secret>> {
     reference::refuse(text)?;
-    let legal = text.len() <= SECRET_BYTES_MAX;
-    legal.then(|| Some(Secret::new(text))).ok_or_else(|| format!("must be at most {SECRET_BYTES_MAX} bytes"))
+    let is_valid = text.len() <= SECRET_BYTES_MAX;
+    is_valid.then(|| Some(Secret::new(text))).ok_or_else(|| format!("must be at most {SECRET_BYTES_MAX} bytes"))
 }
 
-/// The items of a list: spaces, line ends and commas separate them.
+/// Splits a list at whitespace and commas.
 fn items(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| c.is_whitespace() || c == ',').filter(|item| !item.is_empty())
 }
 
-/// A list of at most [`LIST_MAX`].
-pub(super) fn list<T>(text: &str, read: impl Fn(&str) -> Option<T>, allowed: &str) -> Read<Vec<T>> {
-    let items: Option<Vec<T>> = items(text).take(LIST_MAX + 1).map(read).collect();
+/// A list of up to [`LIST_MAX`] entries. `expected` describes them in the error.
+pub(super) fn list<T>(text: &str, parse: impl Fn(&str) -> Option<T>, expected: &str) -> Parsed<Vec<T>> {
+    let items: Option<Vec<T>> = items(text).take(LIST_MAX + 1).map(parse).collect();
     items
         .filter(|items| items.len() <= LIST_MAX)
-        .ok_or_else(|| format!("must be {allowed}, with at most {LIST_MAX} entries separated by spaces or commas"))
+        .ok_or_else(|| format!("must be {expected}, with at most {LIST_MAX} entries separated by spaces or commas"))
 }
 
-/// Addresses and blocks of addresses.
-pub(super) fn blocks(text: &str) -> Read<Vec<AddressBlock>> {
+pub(super) fn cidr_list(text: &str) -> Parsed<Vec<AddressBlock>> {
     list(text, AddressBlock::parse, "IP addresses or CIDR ranges (10.0.0.1 10.0.0.0/8 ::1)")
 }
 
 /// URLs separated by spaces, each with an optional `ID:` before it. `check_urls` parses them at startup.
-pub(super) fn url(text: &str) -> Read<String> {
+pub(super) fn url_list(text: &str) -> Parsed<String> {
     let is_url = |text: &str| ["http://", "https://"].iter().any(|scheme| text.starts_with(scheme));
     if text.split_whitespace().all(|item| is_url(item) || item.split_once(':').is_some_and(|(_, rest)| is_url(rest))) {
         Ok(text.to_owned())
@@ -148,27 +145,25 @@ pub(super) fn url(text: &str) -> Read<String> {
     }
 }
 
-/// Applications of Pusher's clients.
-pub(super) fn pusher_apps(text: &str) -> Read<Vec<PusherApp>> {
+/// Pusher apps. Each is first parsed alone, because that error names the faulty part.
+pub(super) fn pusher_apps(text: &str) -> Parsed<Vec<PusherApp>> {
     items(text).try_for_each(|item| PusherApp::read(item).map(drop))?;
     let apps = list(text, PusherApp::parse, "id:key:secret")?;
-    let doubled =
+    let has_duplicate =
         apps.iter().enumerate().any(|(at, app)| apps.iter().take(at).any(|a| a.id == app.id || a.key == app.key));
-    if doubled { Err("must not repeat an app id or a key".to_owned()) } else { Ok(apps) }
+    if has_duplicate { Err("must not repeat an app id or a key".to_owned()) } else { Ok(apps) }
 }
 
-/// Cluster addresses.
-pub(super) fn nodes(text: &str) -> Read<Vec<NodeAddress>> {
+pub(super) fn node_list(text: &str) -> Parsed<Vec<NodeAddress>> {
     list(text, NodeAddress::parse, "host:port (IPv6 in brackets)")
 }
 
-/// One cluster address.
-pub(super) fn node(text: &str) -> Read<Option<NodeAddress>> {
+pub(super) fn node(text: &str) -> Parsed<Option<NodeAddress>> {
     NodeAddress::parse(text).map(Some).ok_or_else(|| "must be host or host:port (IPv6 in brackets)".to_owned())
 }
 
-/// `*`, `none`, or origins. The slash that an address bar puts behind one is no part of it.
-pub(super) fn origins(text: &str) -> Read<Origins> {
+/// `*`, `none`, or a list of origins. A trailing slash is ignored, because people copy origins from a browser's address bar.
+pub(super) fn origins(text: &str) -> Parsed<Origins> {
     let origin = |item: &str| Origin::parse_pattern(item).or_else(|| Origin::parse_pattern(item.strip_suffix('/')?));
     if is_same_name(text, "none") {
         return Ok(Origins::List(Vec::new()));
@@ -180,7 +175,7 @@ pub(super) fn origins(text: &str) -> Read<Origins> {
 }
 
 /// One of the two WebSocket close codes for a server that stops: "going away" or "service restart".
-pub(super) fn drain_close_code(text: &str) -> Read<u16> {
+pub(super) fn drain_close_code(text: &str) -> Parsed<u16> {
     match text {
         "1001" => Ok(1001),
         "1012" => Ok(1012),
@@ -188,8 +183,7 @@ pub(super) fn drain_close_code(text: &str) -> Read<u16> {
     }
 }
 
-/// `text` or `json`.
-pub(super) fn log_format(text: &str) -> Read<LogFormat> {
+pub(super) fn log_format(text: &str) -> Parsed<LogFormat> {
     match text {
         _ if is_same_name(text, "text") => Ok(LogFormat::Text),
         _ if is_same_name(text, "json") => Ok(LogFormat::Json),
@@ -203,9 +197,9 @@ mod tests {
 
     #[test]
     fn numbers_durations_and_sizes_have_a_range() {
-        assert_eq!((whole("7", 1, 9), small("65535", 0, u16::MAX)), (Ok(7), Ok(65535)));
+        assert_eq!((integer("7", 1, 9), integer_u16("65535", 0, u16::MAX)), (Ok(7), Ok(65535)));
         assert_eq!((size("1KiB", 1, 1 << 30), millis("1s", 1, 1_000)), (Ok(1 << 10), Ok(Duration::from_secs(1))));
-        assert!(["", "10", "0", "-1"].iter().all(|bad| whole(bad, 1, 9).is_err()));
+        assert!(["", "10", "0", "-1"].iter().all(|bad| integer(bad, 1, 9).is_err()));
         assert!(["", "2GiB", "0"].iter().all(|bad| size(bad, 1, 1 << 30).is_err()));
         assert!(["", "2s", "0s"].iter().all(|bad| millis(bad, 1, 1_000).is_err()));
     }
@@ -229,9 +223,9 @@ mod tests {
 
     #[test]
     fn lists_are_bounded() {
-        assert!(["a:1 b:2", "a:1,b:2", "a:1, b:2,", "a:1\nb:2"].iter().all(|text| nodes(text).unwrap().len() == 2));
-        assert!(nodes(&"a:1 ".repeat(LIST_MAX)).is_ok() && nodes(&"a:1 ".repeat(LIST_MAX + 1)).is_err());
-        assert!(blocks("10.0.0.0/8 nowhere").is_err());
+        assert!(["a:1 b:2", "a:1,b:2", "a:1, b:2,", "a:1\nb:2"].iter().all(|text| node_list(text).unwrap().len() == 2));
+        assert!(node_list(&"a:1 ".repeat(LIST_MAX)).is_ok() && node_list(&"a:1 ".repeat(LIST_MAX + 1)).is_err());
+        assert!(cidr_list("10.0.0.0/8 nowhere").is_err());
     }
 
     #[test]

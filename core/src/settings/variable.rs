@@ -1,7 +1,7 @@
 //! A row of the table of settings, and the spellings that are derived from its name.
 
 use super::draft::Draft;
-use super::value::Read;
+use super::value::Parsed;
 use crate::base::text::is_same_name;
 
 /// One row.
@@ -28,7 +28,7 @@ pub(super) struct Variable {
     /// The secret whose file this variable names.
     pub file_of: Option<&'static str>,
     /// Reads a text into the draft.
-    pub set: fn(&mut Draft, &str) -> Read<()>,
+    pub set: fn(&mut Draft, &str) -> Parsed<()>,
 }
 
 /// How a TOML array or table becomes the text of a variable.
@@ -117,7 +117,7 @@ pub(super) const fn value(
     placeholder: &'static str,
     default: &'static str,
     meaning: &'static str,
-    set: fn(&mut Draft, &str) -> Read<()>,
+    set: fn(&mut Draft, &str) -> Parsed<()>,
 ) -> Variable {
     Variable {
         name,
@@ -138,7 +138,7 @@ pub(super) const fn value(
 pub(super) const fn switch(
     name: &'static str,
     meaning: &'static str,
-    set: fn(&mut Draft, &str) -> Read<()>,
+    set: fn(&mut Draft, &str) -> Parsed<()>,
 ) -> Variable {
     value(name, "", "false", meaning, set)
 }

@@ -88,7 +88,7 @@ impl Broker {
             ephemeral.on_epoch_ended(bus, &ended);
         }
         bus.router.authority.begin(bus.epoch());
-        bus.router.pending_assignments.hold(true);
+        bus.router.pending_assignments.set_suspended(true);
         epochs.on_epoch_ended();
         feeds.on_epoch_ended(bus, store, &ended);
         store.on_epoch_ended(bus, retired);

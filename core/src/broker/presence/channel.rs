@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::own::OwnMembers;
 use super::own_states::{OwnStates, interval};
-use super::peers::{ENGINE, OwnMember, Peers, member_in};
+use super::peers::{ENGINE, LocalMember, Peers, decode_row};
 use super::states::{States, encoded_bytes};
 use super::users::Users;
 use super::watchers::Watchers;
@@ -71,7 +71,7 @@ impl PresenceChannel {
     pub(super) fn open(bus: &mut Bus, id: ChannelId) -> Self {
         let mut users = Users::default();
         let peers = Peers::of(bus, id);
-        let shards = peers.sources(bus, id).unwrap_or_else(|| peers.sources_in(bus, &Route::default()));
+        let shards = peers.shards_to_ask(bus, id).unwrap_or_else(|| peers.shards_in_route(bus, &Route::default()));
         let others = users.list_mut().start_sync(shards.into_iter(), bus.addr());
         users.list_mut().complete_sync();
         let states = bus.catalogue.is(id, |channel| channel.presence_state).then(|| {
@@ -167,7 +167,7 @@ impl PresenceChannel {
         let (here, mut lingering) = (bus.addr(), Vec::new());
         for row in rows.iter().filter(|row| (row.client().session, row.client().shard) != here) {
             let client = row.client();
-            match member_in(bus, row) {
+            match decode_row(bus, row) {
                 Some((attendee, state)) => {
                     self.users.join_again(client, attendee);
                     if let Some(state) = state {
@@ -189,7 +189,7 @@ impl PresenceChannel {
     fn announce(&self, bus: &mut Bus, key: Key, change: PresenceBroadcast, source: Option<ConnId>) {
         if let Some(attendee) = self.own.get(key) {
             let state = self.own_states().and_then(|states| states.announced(key));
-            self.peers.announce(bus, self.id, OwnMember { key, attendee, state }, change, source);
+            self.peers.send_change(bus, self.id, LocalMember { key, attendee, state }, change, source);
         }
     }
 
@@ -200,7 +200,7 @@ impl PresenceChannel {
     }
 
     pub(super) fn on_joined(&mut self, client: ClientId, attendee: Attendee) {
-        if self.peers.accepts(client) {
+        if self.peers.applies_broadcast_about(client) {
             self.users.join(client, attendee);
         }
     }
@@ -229,7 +229,7 @@ impl PresenceChannel {
 
     /// Returns the work done.
     pub(super) fn on_nodes_ended(&mut self, bus: &Bus) -> usize {
-        let has_ended = |node| self.peers.has_ended(bus, node);
+        let has_ended = |node| self.peers.must_remove_members_of(bus, node);
         if let Some(states) = &mut self.states {
             states.all.on_nodes_ended(has_ended);
         }

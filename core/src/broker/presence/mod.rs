@@ -238,7 +238,7 @@ impl Presence {
 
     /// [`Notification::PresencePage`] follows.
     pub(super) fn query(&mut self, bus: &mut Bus, tag: Tag, channel: ChannelId, after: Option<String>, limit: usize) {
-        match Peers::of(bus, channel).sources(bus, channel) {
+        match Peers::of(bus, channel).shards_to_ask(bus, channel) {
             Some(sources) => self.queries.start(bus, tag, channel, after, limit, sources),
             None => {
                 self.unrouted.insert((tag.key, tag.adapter.0), Some((after, limit)));
@@ -251,7 +251,7 @@ impl Presence {
     pub(super) fn on_route_found(&mut self, bus: &mut Bus, tag: Tag, channel: ChannelId, route: &Route) -> bool {
         let Some(query) = self.unrouted.remove(&(tag.key, tag.adapter.0)) else { return false };
         if let Some((after, limit)) = query {
-            self.queries.start(bus, tag, channel, after, limit, Peers::of(bus, channel).sources_in(bus, route));
+            self.queries.start(bus, tag, channel, after, limit, Peers::of(bus, channel).shards_in_route(bus, route));
         }
         true
     }

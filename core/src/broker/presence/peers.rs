@@ -1,8 +1,9 @@
-//! Exchanges a channel's presence members with its *peers*: the other shards that may have members.
+//! Replicates a channel's presence members between this shard and its *peers*, the other shards that may have members.
 //!
-//! On a shared channel, all peers communicate through Redis (the *engine*), even within a node. The engine stores each member as a *row* in
-//! the channel's `RowSet`, and is treated as one more shard that has all members. The *link* is the node's connection to it. The *sync* is
-//! a shard's initial fetch of the members.
+//! A shard starts with a *sync*: it fetches each peer's members, page by page. It then applies the joins and leaves that the peers broadcast.
+//!
+//! A shared channel replicates through Redis (the *engine*) instead, even within a node. The engine stores each member as a *row* of the
+//! channel's [`RowSet`], and acts as the only peer. [`Peers`] hides that difference from the rest of presence.
 
 use std::collections::BTreeSet;
 
@@ -20,11 +21,11 @@ use crate::peer_message::presence::{decode_member, encode_member};
 use crate::redis::{Content, RowChange, RowsRequest};
 use crate::telemetry::event::Event;
 
-/// Stands for the engine among the shards. No node has this session.
+/// The engine's address as a peer. It cannot be that of a shard, because no node has session 0.
 pub(super) const ENGINE: ShardAddr = (NodeSession(0), ShardId(0));
 
 /// A member of this shard, as its peers should see it.
-pub(super) struct OwnMember<'a> {
+pub(super) struct LocalMember<'a> {
     pub(super) key: Key,
     pub(super) attendee: &'a Attendee,
     pub(super) state: Option<State>,
@@ -34,24 +35,24 @@ pub(super) struct OwnMember<'a> {
 pub(super) enum Peers {
     /// The shards of this cluster that have subscribers.
     Shards {
-        /// The shards that have not responded to the sync yet. Their broadcasts are ignored, because the response is newer.
+        /// The peers that have yet to respond to the sync.
         unsynced: BTreeSet<ShardAddr>,
     },
     /// The shards of all nodes that use the engine.
     Engine(RowSet),
 }
 
-fn send(bus: &mut Bus, request: RowsRequest) {
+fn send_to_engine(bus: &mut Bus, request: RowsRequest) {
     bus.send_to_engine(Content::Rows(request));
 }
 
-/// Whether the session of another node of this cluster has ended.
+/// Whether another node has stopped, restarted or been evicted.
 pub(super) fn has_left_cluster(bus: &Bus, node: NodeSession) -> bool {
     node != bus.node_session() && bus.members().node_of(node).is_none()
 }
 
 /// Reads a member and its state from a row. Returns `None` for a removal.
-pub(super) fn member_in(bus: &mut Bus, row: &StoredRow) -> Option<(Attendee, Option<State>)> {
+pub(super) fn decode_row(bus: &mut Bus, row: &StoredRow) -> Option<(Attendee, Option<State>)> {
     let member = decode_member(row.key(), row.value()?);
     if member.is_none() {
         let reason = format!("a member on node {} is malformed", row.client().session);
@@ -68,43 +69,49 @@ impl Peers {
         }
     }
 
-    /// Whom to ask for all members, including those of this shard. `None` if that needs the channel's route, which is unknown.
-    pub(super) fn sources(&self, bus: &Bus, channel: ChannelId) -> Option<Vec<ShardAddr>> {
+    /// The shards that together have all members, including this one. Returns `None` if the channel's route must be looked up first.
+    pub(super) fn shards_to_ask(&self, bus: &Bus, channel: ChannelId) -> Option<Vec<ShardAddr>> {
         match self {
-            Peers::Shards { .. } => known_route(bus, channel).map(|route| self.sources_in(bus, &route)),
+            Peers::Shards { .. } => known_route(bus, channel).map(|route| self.shards_in_route(bus, &route)),
             Peers::Engine(_) => Some(vec![ENGINE]),
         }
     }
 
-    /// The shards to ask according to a route. None is missed, because a shard is in the route before its first subscription is active.
-    pub(super) fn sources_in(&self, bus: &Bus, route: &Route) -> Vec<ShardAddr> {
+    /// The same for a known route. It misses no member, because a shard enters the route before its first subscription is active.
+    pub(super) fn shards_in_route(&self, bus: &Bus, route: &Route) -> Vec<ShardAddr> {
         match self {
             Peers::Shards { .. } => shards_in(bus, route).into_iter().chain([bus.addr()]).collect(),
             Peers::Engine(_) => vec![ENGINE],
         }
     }
 
-    /// Asks one of the sources for a page. The engine starts after all members of the position's user.
-    pub(super) fn request(&self, bus: &mut Bus, to: ShardAddr, request: MembersRequest) {
+    /// Asks a shard for a page of members. The engine's page starts after all members of the user in `request.after`.
+    pub(super) fn request_page(&self, bus: &mut Bus, to: ShardAddr, request: MembersRequest) {
         match self {
             Peers::Shards { .. } => bus.unicast(None, to, PresenceUnicast::Request(request)),
             Peers::Engine(set) => {
                 let (after, MembersRequest { id, limit, .. }) = (after_key(request.after.user.as_bytes()), request);
                 let account = bus.common.quotas.account(id);
-                send(bus, RowsRequest::List { set: set.clone(), ticket: id, after: Some(after), limit, account })
+                send_to_engine(
+                    bus,
+                    RowsRequest::List { set: set.clone(), ticket: id, after: Some(after), limit, account },
+                )
             }
         }
     }
 
-    /// Asks the engine for the page after a row.
-    pub(super) fn request_after(&self, bus: &mut Bus, ticket: u64, last: &StoredRow, limit: usize) {
+    /// Continues after the row `last`, because a page can end between two members of one user.
+    pub(super) fn request_engine_page(&self, bus: &mut Bus, id: u64, last: &StoredRow, limit: usize) {
         if let Peers::Engine(set) = self {
-            let account = bus.common.quotas.account(ticket);
-            send(bus, RowsRequest::List { set: set.clone(), ticket, after: Some(last.end()), limit, account });
+            let account = bus.common.quotas.account(id);
+            send_to_engine(
+                bus,
+                RowsRequest::List { set: set.clone(), ticket: id, after: Some(last.end()), limit, account },
+            );
         }
     }
 
-    /// Asks `others` for their members. Their changes follow.
+    /// Asks each of `others` for its first page. The engine sends all pages and later changes after one request.
     pub(super) fn start_sync(&mut self, bus: &mut Bus, channel: ChannelId, sync_id: u64, others: Vec<ShardAddr>) {
         match self {
             Peers::Shards { unsynced } => {
@@ -113,14 +120,14 @@ impl Peers {
                     self.continue_sync(bus, channel, sync_id, shard, Position::default());
                 }
             }
-            Peers::Engine(set) => send(bus, RowsRequest::Follow { set: set.clone(), channel, sync_id }),
+            Peers::Engine(set) => send_to_engine(bus, RowsRequest::Follow { set: set.clone(), channel, sync_id }),
         }
     }
 
-    /// The sync with a shard is pulled page by page, so that this one serves its sockets in between.
+    /// Asks for the next page. Pulling one at a time lets this shard serve its sockets in between.
     pub(super) fn continue_sync(&self, bus: &mut Bus, channel: ChannelId, id: u64, to: ShardAddr, after: Position) {
         let limit = bus.scaled(PAGE_MEMBERS_MAX);
-        self.request(bus, to, MembersRequest { id, channel, after, limit });
+        self.request_page(bus, to, MembersRequest { id, channel, after, limit });
     }
 
     pub(super) fn mark_synced(&mut self, shard: ShardAddr) {
@@ -133,13 +140,13 @@ impl Peers {
         }
     }
 
-    /// Whether to apply a broadcast about a client.
-    pub(super) fn accepts(&self, client: ClientId) -> bool {
+    /// A peer's messages arrive in order, so its response to the sync includes all that it has broadcast before.
+    pub(super) fn applies_broadcast_about(&self, client: ClientId) -> bool {
         matches!(self, Peers::Shards { unsynced } if !unsynced.contains(&(client.session, client.shard)))
     }
 
-    /// Whether a node's members must be removed. The link removes the rows of ended nodes, which arrives like any other departure.
-    pub(super) fn has_ended(&self, bus: &Bus, node: NodeSession) -> bool {
+    /// A node that has left cannot broadcast its members' leaves. With the engine, its rows are deleted, which arrives as ordinary leaves.
+    pub(super) fn must_remove_members_of(&self, bus: &Bus, node: NodeSession) -> bool {
         matches!(self, Peers::Shards { .. }) && has_left_cluster(bus, node)
     }
 
@@ -149,32 +156,32 @@ impl Peers {
         matches!(self, Peers::Engine(set) if bus.is_withheld(set.name().namespace()))
     }
 
-    /// Tells the peers of a change. The connection `source` is paused while they cannot keep up. With the engine, the link merges pending
-    /// changes instead.
-    pub(super) fn announce(
+    /// Sends a join, an update or a leave. For backpressure, `conn_to_pause` is paused while the peers cannot keep up. The engine needs no
+    /// pause, because the pending changes of a member are merged.
+    pub(super) fn send_change(
         &self,
         bus: &mut Bus,
         channel: ChannelId,
-        OwnMember { key, attendee, state }: OwnMember,
+        LocalMember { key, attendee, state }: LocalMember,
         change: PresenceBroadcast,
-        source: Option<ConnId>,
+        conn_to_pause: Option<ConnId>,
     ) {
         match self {
             Peers::Shards { .. } => {
                 let client = bus.client(key);
                 if change != PresenceBroadcast::Left || !bus.postpone_withdrawal(channel, Some(client)) {
-                    bus.broadcast(source, channel, client, change);
+                    bus.broadcast(conn_to_pause, channel, client, change);
                 }
             }
             Peers::Engine(set) => {
                 let value = (change != PresenceBroadcast::Left).then(|| encode_member(attendee, state));
                 let change = RowChange { key: attendee.member.user.clone().into(), serial: key.0, value };
-                send(bus, RowsRequest::Write(set.clone(), vec![change]))
+                send_to_engine(bus, RowsRequest::Write(set.clone(), vec![change]))
             }
         }
     }
 
-    /// This shard has dropped the channel's list. `members` leave, unless the other shards drop the channel too.
+    /// Stops replicating, and makes `members` leave. Pass none if the channel is deleted, because the peers then drop it too.
     pub(super) fn close(&self, bus: &mut Bus, channel: ChannelId, members: impl Iterator<Item = Key>) {
         match self {
             Peers::Shards { .. } => {
@@ -182,7 +189,7 @@ impl Peers {
                     bus.broadcast(None, channel, bus.client(key), PresenceBroadcast::Left);
                 }
             }
-            Peers::Engine(set) => send(bus, RowsRequest::Close(set.clone())),
+            Peers::Engine(set) => send_to_engine(bus, RowsRequest::Close(set.clone())),
         }
     }
 }

@@ -3,7 +3,7 @@
 //! The query merges pages from every shard that may have members, or from Redis (the *engine*) for a shared channel. The asking shard
 //! therefore needs no subscribers of its own.
 
-use super::peers::{Peers, member_in};
+use super::peers::{Peers, decode_row};
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, ClientId, NodeSession};
 use crate::base::pending_peers::PendingPeers;
@@ -73,7 +73,11 @@ impl Query {
     }
 
     fn request(&self, bus: &mut Bus, to: ShardAddr, channel: ChannelId, after: Position) {
-        self.peers.request(bus, to, MembersRequest { id: self.tag.key.0, channel, after, limit: self.page_size() });
+        self.peers.request_page(
+            bus,
+            to,
+            MembersRequest { id: self.tag.key.0, channel, after, limit: self.page_size() },
+        );
     }
 
     fn finish(self, bus: &mut Bus) {
@@ -149,13 +153,13 @@ impl Queries {
         let Some(mut query) = self.pending.remove(&id) else { return };
         let Some(RowPage { rows, last }) = page else { return bus.notify(query.tag, Notification::ListUnavailable) };
         for row in &rows {
-            if let Some((attendee, state)) = member_in(bus, row) {
+            if let Some((attendee, state)) = decode_row(bus, row) {
                 query.add(row.client(), attendee, state.filter(|state| state.value.is_some()));
             }
         }
         match last.filter(|last| query.needs_more(last.key())) {
             Some(last) => {
-                query.peers.request_after(bus, id, &last, query.page_size());
+                query.peers.request_engine_page(bus, id, &last, query.page_size());
                 self.pending.insert(id, query);
             }
             None => query.finish(bus),

@@ -1,6 +1,9 @@
-//! Round-robin assignment. The publisher's shard asks the channel's owner who gets each message, then delivers it.
+//! Gives each message of a push-pull or fan-in-out channel to one subscriber, round-robin.
 //!
-//! The owner never sees the messages. Each batch takes one request.
+//! One shard, the channel's *owner*, has the queue of its subscribers. The publisher's shard keeps a batch, and sends the owner only the
+//! number of its messages. The owner responds with an *assignment* for each, and the publisher's shard delivers them.
+//!
+//! Owners change between *epochs*. Requests are suspended meanwhile, and those without a response are repeated in the next epoch.
 
 use bytes::Bytes;
 
@@ -22,21 +25,22 @@ impl Router {
         &mut self,
         now: Time,
         sender: Sender,
-        kind: AssignmentRule,
+        rule: AssignmentRule,
         frames: Bytes,
         count: usize,
         out: &mut Actions,
     ) {
         let Sender { client: from, conn, channel, .. } = sender;
-        let batch = WaitingBatch { channel, from, awaited: Awaited::Assignment(kind), frames };
+        let batch = WaitingBatch { channel, from, awaited: Awaited::Assignment(rule), frames };
+        // The shortcut must not overtake an earlier batch of the same publisher.
         if self.membership.is_owner(channel)
             && self.may_decide(now)
-            && !self.pending_assignments.is_held()
+            && !self.pending_assignments.is_suspended()
             && !self.pending_assignments.has_batch_from(from)
         {
-            let memory = std::mem::take(&mut self.assignments);
-            let result = self.next_assignments(channel, kind, from, count, memory);
-            // The channel may only lack its owner's state, which a request creates.
+            let reused = std::mem::take(&mut self.assignments);
+            let result = self.next_assignments(channel, rule, from, count, reused);
+            // `Gone` can also mean that the owner has no queue yet. The ordinary path creates it.
             if !matches!(result, AssignmentResult::Gone) {
                 self.deliver_assigned(&batch, &result, self.authority.opened(), out);
                 if let AssignmentResult::Assigned(assignments) = result {
@@ -47,7 +51,7 @@ impl Router {
         }
         let number = self.pending_assignments.add(batch, count);
         self.pause_if_full(conn, out);
-        if !self.pending_assignments.is_held() {
+        if !self.pending_assignments.is_suspended() {
             self.request_assignment(number, out);
         }
     }
@@ -56,12 +60,12 @@ impl Router {
     fn request_assignment(&mut self, number: u64, out: &mut Actions) {
         let pending = self.pending_assignments.awaited(number);
         debug_assert!(pending.is_some(), "batch {number} is not awaiting assignment");
-        let Some((batch, kind, count)) = pending else { return };
+        let Some((batch, rule, count)) = pending else { return };
         let (channel, from, epoch) = (batch.channel, batch.from, self.membership.members().epoch());
         if let Some(owner) = self.membership.owner(channel) {
             self.forward(
                 owner,
-                LinkMessage::Assign { channel, from, rule: kind, count: Count(count), number, epoch },
+                LinkMessage::Assign { channel, from, rule, count: Count(count), number, epoch },
                 None,
                 out,
             );
@@ -70,22 +74,22 @@ impl Router {
 
     /// Resends all pending assignment requests in order. Call this when a new epoch opens.
     pub(crate) fn repeat_assignment_requests(&mut self, out: &mut Actions) {
-        self.pending_assignments.hold(false);
-        for number in self.pending_assignments.open() {
+        self.pending_assignments.set_suspended(false);
+        for number in self.pending_assignments.unassigned() {
             self.request_assignment(number, out);
         }
     }
 
-    /// On the owner, assigns the next `count` messages and sends the result to the shard of `from`, which holds them.
+    /// On the owner, assigns the next `count` messages and responds to the shard of their publisher, `from`.
     pub(crate) fn on_assignment_request(
         &mut self,
-        (channel, kind): (ChannelId, AssignmentRule),
+        (channel, rule): (ChannelId, AssignmentRule),
         from: ClientId,
         count: usize,
         (number, epoch): (u64, u64),
         out: &mut Actions,
     ) {
-        let result = self.next_assignments(channel, kind, from, count, Assignments::default());
+        let result = self.next_assignments(channel, rule, from, count, Assignments::default());
         if let Some(requester) = self.membership.toward(from.session, from.shard) {
             let to = (from.session, from.shard);
             self.forward(requester, LinkMessage::Assigned { to, number, epoch, result }, None, out);
@@ -95,27 +99,27 @@ impl Router {
     fn next_assignments(
         &mut self,
         channel: ChannelId,
-        kind: AssignmentRule,
+        rule: AssignmentRule,
         from: ClientId,
         count: usize,
         assignments: Assignments,
     ) -> AssignmentResult {
         let Some(owner) = self.owners.get_mut(&channel) else { return AssignmentResult::Gone };
-        let assignments = assign_from_queue(&mut owner.queue, kind, from, count, assignments);
+        let assignments = assign_from_queue(&mut owner.queue, rule, from, count, assignments);
         let assigned = assignments.entries().len();
-        if assigned == count || assigned > 0 && kind != AssignmentRule::WholeRequest {
+        if assigned == count || assigned > 0 && rule != AssignmentRule::WholeRequest {
             return AssignmentResult::Assigned(assignments);
         }
-        // The polls that were chosen get nothing, and wait again.
+        // Nothing is delivered. A long poll leaves the queue when it is chosen, so those return to it.
         for (client, _) in assignments.iter().filter(|(client, _)| client.is_once()) {
             owner.queue.move_to_tail(client);
         }
-        unassigned(kind)
+        without_recipient(rule)
     }
 
-    /// Handles the owner's response to an assignment request. A failed owner's response can arrive while the queue is
-    /// being handed over to the next owner. It is then ignored, and the request is repeated.
+    /// Delivers batch `number`, and the replies that have waited behind it.
     pub(crate) fn on_assigned(&mut self, number: u64, epoch: u64, result: &AssignmentResult, out: &mut Actions) {
+        // A failed owner's late response is not part of the queue that the next owner has restored. The request is repeated instead.
         if epoch < self.authority.spent() {
             return;
         }
@@ -136,11 +140,12 @@ impl Router {
         match result {
             AssignmentResult::Assigned(assignments) => {
                 let end = self.distribute(BatchHeader { channel, from, slot }, assignments, frames, epoch, out);
-                if let &Awaited::Assignment(kind) = &batch.awaited
+                // The recipients ran out before the batch did.
+                if let &Awaited::Assignment(rule) = &batch.awaited
                     && end < frames.len()
                 {
                     let rest = WaitingBatch { frames: frames.slice(end..), ..batch.clone() };
-                    self.deliver_assigned(&rest, &unassigned(kind), epoch, out);
+                    self.deliver_assigned(&rest, &without_recipient(rule), epoch, out);
                 }
             }
             AssignmentResult::Back => {
@@ -156,7 +161,7 @@ impl Router {
         }
     }
 
-    /// Sends replies to their origins, after any earlier messages from the same publisher.
+    /// Sends replies to their requesters (`origins`). They need no assignment, but must not overtake the publisher's earlier batches.
     pub(super) fn reply(&mut self, sender: Sender, frames: Bytes, out: &mut Actions) {
         let Sender { client: from, conn, channel, .. } = sender;
         let mut origins = std::mem::take(&mut self.origins);
@@ -179,36 +184,36 @@ impl Router {
     }
 }
 
-/// What becomes of messages for which there is no recipient.
-fn unassigned(kind: AssignmentRule) -> AssignmentResult {
-    if kind == AssignmentRule::Pull { AssignmentResult::Back } else { AssignmentResult::Nobody }
+/// Push-pull returns such messages to their publisher, and fan-in-out refuses them.
+fn without_recipient(rule: AssignmentRule) -> AssignmentResult {
+    if rule == AssignmentRule::Pull { AssignmentResult::Back } else { AssignmentResult::Nobody }
 }
 
-/// Assigns the next `count` messages of `from`, reusing the memory of `assignments`. Polls take one each, so the recipients can run out.
+/// Assigns up to `count` messages of `from`, reusing the allocation of `assignments`. A long poll takes only one, so recipients can run out.
 fn assign_from_queue(
     queue: &mut Queue,
-    kind: AssignmentRule,
+    rule: AssignmentRule,
     from: ClientId,
     count: usize,
     mut assignments: Assignments,
 ) -> Assignments {
     assignments.clear(count);
-    let (clients, mut first) = (queue.len(), None);
+    let (subscribers, mut first_recipient) = (queue.len(), None);
     while assignments.entries().len() < count {
-        let assignment = match kind {
+        let assignment = match rule {
             AssignmentRule::Pull => queue.choose(from),
             AssignmentRule::Request | AssignmentRule::WholeRequest => queue.choose_other(from),
         };
         let Some(assignment) = assignment else { break };
-        let before = assignments.entries().len();
+        let assigned = assignments.entries().len();
         assignments.push(assignment);
-        if before == 0 {
-            first = Some(assignment.client);
-        } else if first.take_if(|first| *first == assignment.client).is_some() && queue.len() == clients {
-            // A full round is complete and no subscriber left the queue, so all further rounds are identical.
-            let times = (count - before - 1) / before;
-            assignments.repeat(before, times, clients as u64);
-            queue.skip_rounds(times);
+        if assigned == 0 {
+            first_recipient = Some(assignment.client);
+        } else if first_recipient.take_if(|first| *first == assignment.client).is_some() && queue.len() == subscribers {
+            // The first recipient is due again and nobody has left, so further rounds are copies of the first.
+            let rounds = (count - assigned - 1) / assigned;
+            assignments.repeat(assigned, rounds, subscribers as u64);
+            queue.skip_rounds(rounds);
         }
     }
     assignments
@@ -407,7 +412,7 @@ mod tests {
         };
         let mut out = Actions::new();
         let number = ask(&mut router);
-        router.pending_assignments.hold(true);
+        router.pending_assignments.set_suspended(true);
         router.on_assigned(number, 2, &AssignmentResult::Back, &mut out);
         assert_eq!(
             (out.drain_effects().count(), router.pending_assignments.is_empty()),
@@ -418,7 +423,7 @@ mod tests {
         router.authority.spend(3);
         router.on_assigned(number, 2, &AssignmentResult::Back, &mut out);
         assert!(
-            out.drain_effects().next().is_none() && router.pending_assignments.open() == [number],
+            out.drain_effects().next().is_none() && router.pending_assignments.unassigned() == [number],
             "a failed owner's late response is ignored"
         );
         router.on_assigned(number, 3, &AssignmentResult::Back, &mut out);

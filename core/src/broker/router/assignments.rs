@@ -66,7 +66,7 @@ pub(crate) struct PendingAssignments {
     /// Connections paused until the backlog shrinks.
     paused: BTreeSet<ConnId>,
     /// Whether assignment requests are suspended until the next epoch opens.
-    held: bool,
+    is_suspended: bool,
 }
 
 impl PendingAssignments {
@@ -86,7 +86,7 @@ impl PendingAssignments {
             messages: 0,
             messages_max,
             paused: BTreeSet::new(),
-            held: false,
+            is_suspended: false,
         }
     }
 
@@ -141,7 +141,7 @@ impl PendingAssignments {
     }
 
     /// Returns the numbers of the batches that await assignment, in order.
-    pub(crate) fn open(&self) -> Vec<u64> {
+    pub(crate) fn unassigned(&self) -> Vec<u64> {
         let numbers = self.first..self.first + self.batches.len() as u64;
         numbers.filter(|number| self.awaited(*number).is_some()).collect()
     }
@@ -193,13 +193,13 @@ impl PendingAssignments {
     }
 
     /// Returns whether assignment requests are suspended.
-    pub(crate) fn is_held(&self) -> bool {
-        self.held
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.is_suspended
     }
 
     /// Suspends or resumes assignment requests.
-    pub(crate) fn hold(&mut self, held: bool) {
-        self.held = held;
+    pub(crate) fn set_suspended(&mut self, is_suspended: bool) {
+        self.is_suspended = is_suspended;
     }
 
     /// Drops all batches without resetting the numbering. Returns the connections to resume.
@@ -251,10 +251,10 @@ mod tests {
     fn batches_are_taken_once_in_any_order() {
         let mut pending = PendingAssignments::new(1_000_000, 100);
         let numbers: Vec<u64> = (0..3).map(|_| add(&mut pending, pull(1))).collect();
-        assert_eq!((numbers, pending.open()), (vec![1, 2, 3], vec![1, 2, 3]));
+        assert_eq!((numbers, pending.unassigned()), (vec![1, 2, 3], vec![1, 2, 3]));
         assert_eq!(pending.take(2).len(), 1);
         assert!(pending.take(2).is_empty() && pending.take(0).is_empty() && pending.take(4).is_empty());
-        assert_eq!(pending.open(), [1, 3]);
+        assert_eq!(pending.unassigned(), [1, 3]);
         assert!(pending.has_batch_from(client(1)) && !pending.has_batch_from(client(2)));
         pending.take(1);
         pending.take(3);
@@ -273,7 +273,7 @@ mod tests {
         add(&mut pending, replies(1));
         let last = add(&mut pending, pull(1));
         add(&mut pending, replies(1));
-        assert_eq!(pending.open(), [first, 2, last]);
+        assert_eq!(pending.unassigned(), [first, 2, last]);
         assert!(pending.take(3).is_empty(), "replies are never assigned");
         assert_eq!(pending.take(first), [pull(1), replies(1), replies(1)]);
         assert_eq!(pending.take(last), [pull(1), replies(1)]);

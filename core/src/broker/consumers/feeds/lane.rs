@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use super::Parts;
+use super::aggregator::Aggregator;
 use super::collector::Collector;
 use super::handover::Handover;
 use super::markers::{MarkerWait, Markers, Witness};
 use super::record_buffer::{Origin, RecordBuffer};
-use super::registry::Registry;
 use super::reporter::Reporter;
 use super::rows::Rows;
 use crate::auth::identity::Identity;
@@ -66,14 +66,14 @@ impl Lane {
     }
 
     /// `None` if the feed collects only messages.
-    pub(super) fn registry(&self) -> Option<&Registry> {
-        self.reporter.as_ref().map(Reporter::registry)
+    pub(super) fn aggregator(&self) -> Option<&Aggregator> {
+        self.reporter.as_ref().map(Reporter::aggregator)
     }
 
     pub(super) fn close(self, bus: &mut Bus, parts: &mut Parts) {
         parts.store.remove_feed(bus, self.feed.key);
-        if let Some(registry) = self.registry() {
-            registry.close(bus);
+        if let Some(aggregator) = self.aggregator() {
+            aggregator.close(bus);
         }
         self.retire(parts.retired);
     }
@@ -97,7 +97,7 @@ impl Lane {
     pub(super) fn suspend(&mut self) {
         self.has_role = false;
         if let Some(reporter) = &mut self.reporter {
-            reporter.registry_mut().suspend();
+            reporter.aggregator_mut().suspend();
         }
         if let Some(collector) = &mut self.collector {
             collector.suspend();
@@ -113,7 +113,7 @@ impl Lane {
         parts.store.set_feed_owner(bus, self.feed.key, is_primary && self.feed.events.message);
 
         let is_collector = is_primary || is_standby;
-        if is_collector && self.registry().is_some_and(Registry::has_collectors) {
+        if is_collector && self.aggregator().is_some_and(Aggregator::has_collectors) {
             self.collector.get_or_insert_with(|| Collector::new(bus, &self.feed)).take_role(bus, primary, standby);
         } else if let Some(collector) = self.collector.take() {
             let collectors: Vec<_> = [primary].into_iter().chain(standby).collect();
@@ -129,7 +129,7 @@ impl Lane {
             self.take_role(bus, parts);
         }
         let is_settled = !self.buffer.has_changes();
-        let primary = self.registry().and_then(Registry::primary);
+        let primary = self.aggregator().and_then(Aggregator::primary);
         let handover = self.handover.step(bus, self.feed.key, primary);
         let reports = self.reporter.as_mut().and_then(|reporter| reporter.step(bus, parts.presence, is_settled));
         let changes = self.collector.as_mut().and_then(|collector| collector.step(bus, &mut self.buffer));
@@ -265,7 +265,7 @@ impl Lane {
 
     pub(super) fn on_watch(&mut self, bus: &Bus, from: ShardAddr, watch: Watch) {
         if let Some(reporter) = &mut self.reporter {
-            reporter.registry_mut().on_watch(bus, from, watch);
+            reporter.aggregator_mut().on_watch(bus, from, watch);
         }
     }
 

@@ -4,7 +4,7 @@
 //! occupancy itself (Redis) is asked only once.
 
 use super::REPEAT;
-use super::registry::Registry;
+use super::aggregator::Aggregator;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::ChannelId;
 use crate::base::time::Time;
@@ -18,7 +18,7 @@ use crate::model::row_set::RowPage;
 struct Listing {
     tag: Tag,
     feed: ChannelId,
-    registry: Registry,
+    aggregator: Aggregator,
     after: Option<Row>,
     limit: usize,
     /// A peer message holds only part of a large page.
@@ -33,7 +33,7 @@ impl Listing {
 
     fn ask(&self, bus: &mut Bus, ticket: u64) {
         let account = bus.common.quotas.account(self.tag.key.0);
-        self.registry.list(bus, account, self.feed, ticket, self.position(), self.limit - self.rows.len());
+        self.aggregator.request_page(bus, account, self.feed, ticket, self.position(), self.limit - self.rows.len());
     }
 }
 
@@ -51,8 +51,8 @@ impl Listings {
         else {
             return;
         };
-        let registry = Registry::new(bus, feed, key);
-        self.ask(bus, Listing { tag, feed, registry, after, limit, rows: Vec::new() });
+        let aggregator = Aggregator::new(bus, feed, key);
+        self.ask(bus, Listing { tag, feed, aggregator, after, limit, rows: Vec::new() });
     }
 
     fn ask(&mut self, bus: &mut Bus, listing: Listing) {
@@ -91,7 +91,7 @@ impl Listings {
     pub(super) fn step(&mut self, bus: &mut Bus) -> Option<Time> {
         if !self.pending.is_empty() && bus.now >= self.repeated_at + REPEAT {
             self.repeated_at = bus.now;
-            for (ticket, listing) in self.pending.iter().filter(|(_, listing)| listing.registry.has_collectors()) {
+            for (ticket, listing) in self.pending.iter().filter(|(_, listing)| listing.aggregator.has_collectors()) {
                 listing.ask(bus, *ticket);
             }
         }

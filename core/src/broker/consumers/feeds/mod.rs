@@ -8,7 +8,7 @@
 //! | `lane` | one feed on one shard, and the order of its parts' work |
 //! | `record_buffer` | the records that the feed has not confirmed |
 //! | `reporter` | on every shard: tracks the local subscribers of the sources |
-//! | `registry` | where the reporter sends its rows: to the collectors, or to a store that keeps the occupancy itself |
+//! | `aggregator` | where the reporter sends its rows: to the collectors, or to a store that keeps the occupancy itself |
 //! | `collector` | at the feed's primary and its standby: the sum of those reports |
 //! | `handover` | passes on what a former collector knew |
 //! | `rows` | the set of subscribers that reporters and collectors keep |
@@ -16,6 +16,7 @@
 //! | `markers` | on shard 0: finds out that sources in memory were lost |
 //! | `expiry` | whether waiting messages keep a source from expiring |
 
+mod aggregator;
 mod collector;
 
 pub(in crate::broker) mod expiry;
@@ -25,7 +26,6 @@ mod listings;
 mod markers;
 
 mod record_buffer;
-mod registry;
 mod reporter;
 mod rows;
 

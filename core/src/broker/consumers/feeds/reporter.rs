@@ -1,4 +1,4 @@
-//! Tracks this shard's subscribers for a feed's occupancy and presence records, and reports them to the feed's [`Registry`].
+//! Tracks this shard's subscribers for a feed's occupancy and presence records, and reports them to the feed's [`Aggregator`].
 //!
 //! A *source* is a channel that the feed follows. A *row* is an occupied source, or one user in it.
 //!
@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::LINGER;
-use super::registry::{Pending, Registry};
+use super::aggregator::{Aggregator, LocalRows};
 use super::rows::Rows;
 use crate::auth::identity::Identity;
 use crate::base::boxed_map::BoxedMap;
@@ -35,9 +35,9 @@ pub(super) struct Reporter {
     subscribers: BoxedMap<Key, Row>,
     /// Ended subscriptions, in the order of the times at which they give up their rows.
     lingering: VecDeque<(Time, Row, Key)>,
-    /// The rows whose state the registry does not have.
+    /// The rows whose state the aggregator does not have.
     changed: BTreeSet<Row>,
-    registry: Registry,
+    aggregator: Aggregator,
     /// The next slot of the pass that finds the subscribers from before the feed's creation.
     scan: Option<SlotIndex>,
 }
@@ -51,9 +51,9 @@ fn row_of(source: &ChannelName, attendee: Option<&Attendee>) -> (Row, Occupant) 
 impl Reporter {
     pub(super) fn new(bus: &Bus, id: ChannelId, feed: &Arc<Feed>) -> Self {
         let (subscribers, lingering, changed) = Default::default();
-        let registry = Registry::new(bus, id, feed.key);
+        let aggregator = Aggregator::new(bus, id, feed.key);
         let rows = Rows::new(bus.env.memory.empty_charge());
-        Reporter { feed: Arc::clone(feed), rows, subscribers, lingering, changed, registry, scan: Some(0) }
+        Reporter { feed: Arc::clone(feed), rows, subscribers, lingering, changed, aggregator, scan: Some(0) }
     }
 
     pub(super) fn retire(self, retired: &mut Retired) {
@@ -61,12 +61,12 @@ impl Reporter {
         retired.add(self.subscribers);
     }
 
-    pub(super) fn registry(&self) -> &Registry {
-        &self.registry
+    pub(super) fn aggregator(&self) -> &Aggregator {
+        &self.aggregator
     }
 
-    pub(super) fn registry_mut(&mut self) -> &mut Registry {
-        &mut self.registry
+    pub(super) fn aggregator_mut(&mut self) -> &mut Aggregator {
+        &mut self.aggregator
     }
 
     /// Adds a subscription, or replaces its user's data.
@@ -97,10 +97,10 @@ impl Reporter {
                 self.add_existing(bus, presence, entry.id);
             }
         }
-        let pending =
-            Pending { rows: &self.rows, changed: &mut self.changed, is_complete: self.scan.is_none(), is_settled };
-        let report = self.registry.report(bus, pending);
-        earlier(report, self.lingering.front().map(|(until, ..)| *until))
+        let local =
+            LocalRows { rows: &self.rows, changed: &mut self.changed, is_scanned: self.scan.is_none(), is_settled };
+        let next_step = self.aggregator.send_reports(bus, local);
+        earlier(next_step, self.lingering.front().map(|(until, ..)| *until))
     }
 
     fn expire(&mut self, bus: &Bus) {
@@ -127,7 +127,7 @@ impl Reporter {
             let (row, occupant) = row_of(source, member);
             if !self.subscribers.contains_key(&key) {
                 self.rows.insert(&row, (HERE, key.0), occupant);
-                if !self.registry.has_collectors() {
+                if !self.aggregator.has_collectors() {
                     self.changed.insert(row.clone());
                 }
                 self.subscribers.insert(key, row);
