@@ -1,7 +1,7 @@
 //! One *round*: the requests for some rows that were read together, and what becomes of each row.
 //!
 //! The node publishes nothing of a channel after the channel's first failure in a request, and gives those messages 424. A full group ends
-//! only itself. The next request repeats them, unless they have to wait behind the failure.
+//! only itself, and an invalid row nothing. The next request repeats them, unless they have to wait behind the failure.
 //!
 //! Invariant: the rows in the lanes of a channel's groups precede those in the channel's own lane, and these precede its new rows.
 //!
@@ -104,7 +104,7 @@ struct Reply {
 impl Reply {
     fn error(&self) -> String {
         let code = self.code.as_ref().map(|code| format!(" {code}")).unwrap_or_default();
-        format!("{}{code}: {}", self.status, self.detail.trim_start_matches("messages[0]: "))
+        format!("{}{code}: {}", self.status, self.detail)
     }
 }
 
@@ -300,9 +300,8 @@ impl Round {
         let sent = self.in_flight.len();
         let results = match status {
             200 if reply.data.len() == sent => std::mem::take(&mut reply.data),
-            400 | 413 if sent == 1 => vec![std::mem::take(&mut reply)],
-            // One invalid message refuses the whole request. Halving finds it.
-            400 | 413 => Vec::new(),
+            // With a very low `WRS_MAX_MESSAGE_SIZE`, a body can hold more data than a batch may have.
+            413 if sent > 1 => Vec::new(),
             _ => return Err(format!("the node has refused a batch with {}", reply.error())),
         };
         let mut entries = std::mem::take(&mut self.in_flight).into_iter();

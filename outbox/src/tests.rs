@@ -68,13 +68,11 @@ fn play(mut round: Round, mut judge: impl FnMut(&Value) -> (u16, Option<&'static
         let body: Value = serde_json::from_slice(&body).unwrap();
         let messages = body["messages"].as_array().unwrap();
         sent += messages.len();
-        if messages.iter().any(|message| message.get("invalid").is_some()) {
-            let problem = json!({"code": "malformed", "detail": "messages[0]: Invalid."});
-            round.on_response(400, problem.to_string().as_bytes(), false, &mut notes).unwrap();
-            continue;
-        }
         let mut ended = BTreeSet::new();
         let result = |message: &Value| {
+            if message.get("invalid").is_some() {
+                return json!({"status": 400, "code": "malformed", "detail": "Invalid."});
+            }
             let channel = message["channels"][0].to_string();
             let (status, code) = if ended.contains(&channel) { (424, None) } else { judge(message) };
             ended.extend((status != 200).then_some(channel));
@@ -222,8 +220,17 @@ fn many_failures_cause_linear_work() {
             (1_000 / every, 1_000 - 1_000 / every)
         );
         assert!(published(&outcome).is_sorted() && sent < 6_000, "{sent}");
-        assert!(outcome.moves.iter().all(|moved| !moved.error.as_ref().unwrap().contains("messages[")));
     }
+}
+
+#[test]
+fn a_request_with_too_much_data_is_halved() {
+    let (mut round, mut notes) = (round(rows("a a")), Notes::default());
+    for (status, body) in [(413, "{}"), (200, r#"{"data":[{"status":200}]}"#), (200, r#"{"data":[{"status":200}]}"#)] {
+        round.next_request(BODY_MAX, Duration::ZERO, PATIENCE, &mut notes).unwrap();
+        round.on_response(status, body.as_bytes(), false, &mut notes).unwrap();
+    }
+    assert_eq!(published(&finish(round)), [1, 2]);
 }
 
 #[test]

@@ -38,7 +38,7 @@ const SEPARATE_REQUESTS_MAX = 32;
 const namespaceOf = (channel) => /^[^:]*:/.exec(channel)?.[0] ?? '';
 
 /** @param {string} channel @param {string | number} [group] */
-const laneOf = (channel, group) => (group || group === 0 ? `${channel} ${group}` : undefined);
+const quotaOf = (channel, group) => (group || group === 0 ? `${channel} ${group}` : channel);
 
 /** What a message for one channel adds to a request. @param {{ message: Message, channel: string }} delivery */
 export const sizeOf = ({ message, channel }) =>
@@ -78,14 +78,9 @@ export class ChannelDelivery extends Delivery {
     return !this.moved && super.isPending;
   }
 
-  /** Deliveries with the same value must be stored in order. A message without a group has none. */
-  get lane() {
-    return laneOf(this.channel, this.message.group);
-  }
-
   /** Deliveries with the same value count towards the same `groupSize`. A user's tasks without a group share one. */
   get quota() {
-    return this.lane ?? this.channel;
+    return quotaOf(this.channel, this.message.group);
   }
 
   /** @param {Publisher} publisher */
@@ -136,7 +131,7 @@ export class Batcher {
     const channels = [...new Set(targets.map(({ channel }) => channel))];
     const flushFullGroups = () =>
       targets.flatMap(
-        ({ channel, group }) => this.#fullGroups.get(laneOf(channel, group) ?? channel)?.batcher.flush(channel) ?? [],
+        ({ channel, group }) => this.#fullGroups.get(quotaOf(channel, group))?.batcher.flush(channel) ?? [],
       );
     const result = Promise.all(channels.map((channel) => this.flush(channel)))
       .then(() => Promise.all(flushFullGroups()))
@@ -303,21 +298,14 @@ export class Batcher {
         )
       : deliveries.map(({ message, channel }) => addressed(message, [channel])).join();
     try {
-      const response = await sendAttempt(
-        this.#http,
-        '/messages',
-        new JsonText(`{"messages":[${messages}]}`),
-        deliveries,
-      );
-      recordResults(deliveries, response);
+      const results = await sendBatch(this.#http, messages, deliveries);
       for (const [index, delivery] of deliveries.entries()) {
-        if (response.data[index].code === 'group-full') this.#onGroupFull(delivery);
+        if (results[index].code === 'group-full') this.#onGroupFull(delivery);
       }
       this.#moveFullGroups(deliveries);
     } catch (caught) {
       const error = relayError(caught);
-      // Nothing was published, and one bad message must not fail those of other callers.
-      if (isOneMessage || ![400, 413].includes(error.status)) for (const delivery of deliveries) delivery.record(error);
+      if (isOneMessage || !isDivisible(error)) for (const delivery of deliveries) delivery.record(error);
       else if (batches.length > 1) await Promise.all(batches.map((batch) => this.#send([batch])));
       else await this.#sendSmaller(deliveries, error, betweenParts);
     }
@@ -349,15 +337,13 @@ export class Batcher {
    * @param {ChannelDelivery[]} deliveries @param {RelayError} error @param {() => void} [betweenParts]
    */
   async #sendSmaller(deliveries, error, betweenParts) {
-    const size = totalSize(deliveries);
-    if (size <= SMALL_BODY_BYTES) return this.#sendOneByOne(deliveries);
-    const half = Math.max(size / 2, SMALL_BODY_BYTES);
+    const half = totalSize(deliveries) / 2;
     await this.#sendInParts(deliveries, half, betweenParts);
     // If a message was too large by itself, the response says nothing about the limit for a request.
     const isBodyLimit =
       error.status === 413 &&
       !deliveries.some(({ outcome }) => outcome instanceof RelayError && outcome.status === 413);
-    if (isBodyLimit) this.#bodyBytesMax = Math.min(this.#bodyBytesMax, half);
+    if (isBodyLimit) this.#bodyBytesMax = Math.min(this.#bodyBytesMax, Math.max(half, SMALL_BODY_BYTES));
   }
 
   /**
@@ -376,21 +362,6 @@ export class Batcher {
       if (failed) {
         for (const delivery of rest.splice(0)) delivery.record(heldBack('channel', relayError(failed.outcome)));
       }
-    }
-  }
-
-  /** A message stays pending while an earlier one of its group does. @param {ChannelDelivery[]} deliveries */
-  async #sendOneByOne(deliveries) {
-    /** @type {Map<string | undefined, RelayError>} */
-    const blocked = new Map();
-    for (const delivery of deliveries) {
-      const cause = blocked.get(delivery.lane);
-      if (cause) {
-        delivery.record(heldBack('group', cause));
-        continue;
-      }
-      await this.#send([[delivery]]);
-      if (delivery.lane && delivery.isPending) blocked.set(delivery.lane, relayError(delivery.outcome));
     }
   }
 }
@@ -417,20 +388,25 @@ export function heldBack(scope, { message, status, code, retryAfter, group }) {
   );
 }
 
-/** @param {ChannelDelivery[]} deliveries @param {{ data: any[], message: string }} response */
-export function recordResults(deliveries, { data, message }) {
-  // The response explains only its first failure.
-  const explained = data.findIndex(({ status }) => status >= 300);
-  for (const [index, delivery] of deliveries.entries()) {
-    delivery.record(readResult(delivery, data[index], index === explained ? message : undefined));
-  }
+/** Whether a request was refused as a whole, for its size or by a proxy, so that its parts may be accepted. @param {RelayError} error */
+export const isDivisible = ({ status }) => status === 400 || status === 413;
+
+/**
+ * Makes one attempt, and records and returns its results. An invalid message fails alone.
+ * @param {Http} http @param {string} messages @param {ChannelDelivery[]} deliveries
+ */
+export async function sendBatch(http, messages, deliveries) {
+  const body = new JsonText(`{"messages":[${messages}]}`);
+  const { data } = await sendAttempt(http, '/messages', body, deliveries, { query: '&errors=each' });
+  for (const [index, delivery] of deliveries.entries()) delivery.record(readResult(delivery, data[index]));
+  return data;
 }
 
-/** @param {ChannelDelivery} delivery @param {any} result @param {string} [explanation] */
-function readResult({ channel }, result, explanation) {
-  const { status, code, retryAfter, cursor = null, clients = 0, group = null } = result;
+/** @param {ChannelDelivery} delivery @param {any} result */
+function readResult({ channel }, result) {
+  const { status, code, detail, retryAfter, cursor = null, clients = 0, group = null } = result;
   if (status >= 300) {
-    const text = explanation ?? `The message for ${channel} was refused with ${status} ${code ?? ''}`.trim();
+    const text = `The message for ${channel} failed: ${detail ?? code ?? status}`;
     return Object.assign(new RelayError(text, status, code, retryAfter), { group });
   }
   if (result.repeated) return { cursor, clients, isRepeat: true };

@@ -76,11 +76,11 @@ export class Delivery {
 
 /**
  * Makes one attempt at `deliveries`, and returns the body of the response.
- * @param {Http} http @param {string} path @param {unknown} body @param {Delivery<any>[]} deliveries @param {{ key?: string, inLoop?: boolean }} [options]
+ * @param {Http} http @param {string} path @param {unknown} body @param {Delivery<any>[]} deliveries @param {{ key?: string, inLoop?: boolean, query?: string }} [options]
  */
-export function sendAttempt(http, path, body, deliveries, options) {
+export function sendAttempt(http, path, body, deliveries, { query = '', ...options } = {}) {
   const resent = Math.max(...deliveries.map((delivery) => delivery.begin()));
-  return http.send('POST', `${path}?keys=strict${resent < 0 ? '' : `&resent=${resent}`}`, body, {
+  return http.send('POST', `${path}?keys=strict${query}${resent < 0 ? '' : `&resent=${resent}`}`, body, {
     ...options,
     needs: 'data',
   });

@@ -2,15 +2,14 @@
 //
 // The server tries every message of a request, whatever has become of the earlier ones. So the order is kept between requests: a channel
 // gets further messages only when its earlier ones are stored. The batcher cannot do that, because its callers are unrelated.
-import { ChannelDelivery, addressed, heldBack, recordResults, sizeOf } from './batcher.js';
+import { ChannelDelivery, addressed, heldBack, isDivisible, sendBatch, sizeOf } from './batcher.js';
 import { now } from './clock.js';
-import { relayError, sendAttempt } from './delivery.js';
-import { JsonText, RelayError } from './http.js';
+import { relayError } from './delivery.js';
+import { RelayError } from './http.js';
 import { UNSETTLED_MAX } from './keys.js';
 import { summarize, toMessage } from './messages.js';
 import { ForeignResponse } from './responses.js';
 
-/** @import { Message } from './batcher.js' */
 /** @import { Http } from './http.js' */
 /** @import { Item } from './messages.js' */
 /** @import { Span } from './tracing.js' */
@@ -20,14 +19,6 @@ const BODY_BYTES_MAX = 64 * 1024;
 
 /** @param {ChannelDelivery} delivery */
 const isStored = ({ outcome }) => Boolean(outcome) && !(outcome instanceof RelayError);
-
-class ListedDelivery extends ChannelDelivery {
-  /** @param {Message} message @param {string} channel @param {number} index The position in the caller's list. */
-  constructor(message, channel, index) {
-    super(message, channel);
-    this.index = index;
-  }
-}
 
 /** Delivers messages in rounds. A round sends all that it can, and skips the rest of a channel once one of its messages fails. */
 class ListSender {
@@ -39,7 +30,7 @@ class ListSender {
   /** The error of a request that has reached no working server, and has therefore ended the latest round. @type {RelayError | undefined} */
   #outage;
 
-  /** @param {Http} http @param {ListedDelivery[]} deliveries */
+  /** @param {Http} http @param {ChannelDelivery[]} deliveries */
   constructor(http, deliveries) {
     this.#http = http;
     this.#unstored = deliveries;
@@ -107,7 +98,7 @@ class ListSender {
 
   /**
    * Removes the deliveries of the next request from the end of `rest`, and those that are skipped on the way.
-   * @param {ListedDelivery[]} rest @param {Set<string>} stopped
+   * @param {ChannelDelivery[]} rest @param {Set<string>} stopped
    */
   #take(rest, stopped) {
     const batch = [];
@@ -123,18 +114,15 @@ class ListSender {
     return batch;
   }
 
-  /** Makes one attempt. Returns false if the request must be divided, in which case nothing was published. @param {ListedDelivery[]} batch */
+  /** Makes one attempt. Returns false if the request must be divided, in which case nothing was published. @param {ChannelDelivery[]} batch */
   async #send(batch) {
     const publisher = this.#http.publishers.borrow();
     for (const delivery of batch) delivery.ensureKey(publisher);
-    const body = new JsonText(`{"messages":[${batch.map(({ message, channel }) => addressed(message, [channel]))}]}`);
     try {
-      recordResults(batch, await sendAttempt(this.#http, '/messages', body, batch));
+      await sendBatch(this.#http, batch.map(({ message, channel }) => addressed(message, [channel])).join(), batch);
     } catch (caught) {
       const error = relayError(caught);
-      if (batch.length > 1 && [400, 413].includes(error.status)) return false;
-      // The server names the position in the request, but the caller knows only that in the list.
-      error.message = error.message.replace('messages[0]', `messages[${batch[0].index}]`);
+      if (batch.length > 1 && isDivisible(error)) return false;
       for (const delivery of batch) delivery.record(error);
       if (error.isTemporary && (!error.status || error instanceof ForeignResponse)) this.#outage = error;
       // This message, and not the size of the requests, was the reason to divide them.
@@ -149,10 +137,10 @@ class ListSender {
 /** Resolves to the result of each item, or rejects with the first error. @param {Http} http @param {Item[]} items @param {Span} [span] */
 export async function publishMany(http, items, span) {
   const deliveries = [];
-  for (const [index, { channel, content, options }] of items.entries()) {
+  for (const { channel, content, options } of items) {
     const message = await toMessage(content, options, span);
     // Each copy gets its own key.
-    deliveries.push([...new Set([channel].flat())].map((each) => new ListedDelivery({ ...message }, each, index)));
+    deliveries.push([...new Set([channel].flat())].map((each) => new ChannelDelivery({ ...message }, each)));
   }
   await new ListSender(http, deliveries.flat()).deliver();
   const results = deliveries.map((own, index) => {
@@ -161,7 +149,8 @@ export async function publishMany(http, items, span) {
     return summarize(channel, new Map(own.map((each) => [each.channel, each.outcome])));
   });
   const failure = results.find((result) => result instanceof RelayError);
+  if (!failure) return results;
+  if (failure.status === 400) failure.message = `messages[${results.indexOf(failure)}]: ${failure.message}`;
   // The list contains this error, so an enumerable property would make `JSON.stringify` throw.
-  if (failure) throw Object.defineProperty(failure, 'results', { value: results, enumerable: false });
-  return results;
+  throw Object.defineProperty(failure, 'results', { value: results, enumerable: false });
 }

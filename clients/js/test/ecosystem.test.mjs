@@ -102,7 +102,7 @@ describe('a program', { concurrency: 2, timeout: 2 * PATIENCE_MS }, () => {
     const { queue, data, seen } = await run(INTERCEPTOR);
     assert.deepEqual(
       [data, seen[0], seen.at(-1)],
-      ['real', 'POST /messages?keys=strict', `POST /channels/${queue}/leases`],
+      ['real', 'POST /messages?keys=strict&errors=each', `POST /channels/${queue}/leases`],
     );
   });
 

@@ -127,30 +127,27 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
     );
   });
 
-  for (const [status, invalid] of [
-    [413, { data: 'x'.repeat(3 << 20) }],
-    [400, { data: '', at: 'tomorrow' }],
-  ]) {
-    test(`a message that gets its request refused with ${status} stops its channel, and no other`, async () => {
-      const [{ relay }, channel, other] = [server, unique('jobs'), unique('jobs')];
-      const list = [
-        { channel, data: 'a' },
-        { channel, ...invalid },
-        { channel, data: 'b' },
-        { channel: other, data: 'c' },
-      ];
-      const error = await relay.publishMany(list).then(assert.fail, (error) => error);
-      const [first, failed, held, last] = error.results;
-      assert.ok(error instanceof RelayError && error === failed && JSON.stringify(error));
-      assert.deepEqual([error.status, held.status, held.isUncertain], [status, status, false]);
-      if (status === 400) assert.match(error.message, /^messages\[1\]: /);
-      assert.match(held.message, /An earlier message of the channel has failed/);
-      assert.deepEqual(
-        [...(await tasksOf(channel)), ...(await tasksOf(other))].map(({ cursor }) => cursor),
-        [first.cursor, last.cursor],
-      );
-    });
-  }
+  test('a message that exceeds the limit of a request stops its channel, and no other', async () => {
+    const [{ relay }, channel, other] = [server, unique('jobs'), unique('jobs')];
+    const list = ['a', 'x'.repeat(3 << 20), 'b'].map((data) => ({ channel, data }));
+    const error = await relay.publishMany([...list, { channel: other, data: 'c' }]).then(assert.fail, (error) => error);
+    const [first, failed, held, last] = error.results;
+    assert.ok(error instanceof RelayError && error === failed && JSON.stringify(error));
+    assert.deepEqual([error.status, held.status, held.isUncertain], [413, 413, false]);
+    assert.match(held.message, /An earlier message of the channel has failed/);
+    assert.deepEqual(
+      [...(await tasksOf(channel)), ...(await tasksOf(other))].map(({ cursor }) => cursor),
+      [first.cursor, last.cursor],
+    );
+  });
+
+  test('an invalid message costs no further request, and its error names its position', async () => {
+    const [{ relay, requests }, channel] = [recorded(), unique('jobs')];
+    const list = [undefined, 'tomorrow', undefined].map((at) => ({ channel, data: '', at }));
+    const { message, results } = await relay.publishMany(list).then(assert.fail, (error) => error);
+    assert.match(message, /^messages\[1\]: .*"at"/);
+    assert.deepEqual([results.map(({ status }) => status), requests.length], [[undefined, 400, undefined], 1]);
+  });
 
   test('a refused message ends its channel after its own request, as the results show', async () => {
     const [{ relay }, channel] = [server, unique('room')];

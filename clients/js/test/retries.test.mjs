@@ -80,7 +80,10 @@ test('calls that follow each other share a publisher, and concurrent batches do 
   const [, publisher] = NUMBERED.exec(requests[0].keys[0]);
   assert.deepEqual(
     requests,
-    [`~${publisher}.0.0`, 'invoice-1', `~${publisher}.1.1`].map((key) => ({ query: { keys: 'strict' }, keys: [key] })),
+    [`~${publisher}.0.0`, 'invoice-1', `~${publisher}.1.1`].map((key) => ({
+      query: { keys: 'strict', errors: 'each' },
+      keys: [key],
+    })),
   );
   await Promise.all([relay.publish('a', 'third'), relay.publish('b', 'third')]);
   assert.equal(
@@ -413,27 +416,6 @@ test('a channel that is retried holds up no other channel of its request, and ke
   await Promise.all([first, second]);
   assert.deepEqual([requests[0].keys.length, stored], [2, ['a', 'b', 'first', 'second']]);
 });
-
-for (const [retryFor, wanted] of [
-  [30, ['other', 'first', 'second']],
-  [0, ['other']],
-]) {
-  test(`messages that are sent one by one keep the order of their group, with retryFor ${retryFor}`, async (t) => {
-    const stored = [];
-    const accept = (response, messages) => {
-      stored.push(...messages.map(({ data }) => data));
-      response.end(JSON.stringify({ keys: 'strict', data: messages.map(({ group }) => ({ status: 200, group })) }));
-    };
-    const { relay } = await scripted(t, [refuse(400), refuse(400), refuse(504), accept, accept], { retryFor });
-    const calls = [['bad'], ['first', 'a'], ['second', 'a'], ['other', 'b']];
-    const settled = await Promise.allSettled(calls.map(([data, group]) => relay.publish('jobs:a', data, { group })));
-    assert.deepEqual(stored, wanted);
-    assert.deepEqual(
-      settled.map(({ reason }) => reason?.isUncertain),
-      retryFor ? [false, undefined, undefined, undefined] : [false, true, false, undefined],
-    );
-  });
-}
 
 test('after a shared request is lost, each channel resends its own key, apart from new messages', async (t) => {
   let hasRetried = false;

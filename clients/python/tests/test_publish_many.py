@@ -86,14 +86,22 @@ def test_a_lower_limit_of_a_proxy_divides_the_requests(wrs, gateway, publish_man
     assert (stored(wrs, room), list(map(len, gateway.requests))) == (data, [100, 50, 25, 25, 25, 25])
 
 
-@pytest.mark.parametrize(("bad", "status"), [({"name": "no name"}, 400), ({"data": "x" * 3_000_000}, 413)])
-def test_a_bad_message_stops_only_its_channel(wrs, publish_many, bad, status):
+def test_an_invalid_message_ends_its_channel_after_its_own_request(wrs, gateway, publish_many):
+    room = unique("room")
+    messages = [{"channel": room, "data": data} for data in ["a", "bad", "b", "x" * 70_000]]
+    messages[1]["name"] = "no name"
+    error = failure(publish_many, messages)
+    assert [getattr(each, "status", 200) for each in error.results] == [200, 400, 200, 400]
+    assert (stored(wrs, room), len(gateway.requests)) == (["a", "b"], 1)
+
+
+def test_a_message_that_exceeds_the_limit_of_a_request_stops_only_its_channel(wrs, publish_many):
     room, other = unique("room"), unique("room")
     messages = [{"channel": channel, "data": data} for data in "abc" for channel in (room, other)]
-    messages[2] |= bad
+    messages[2]["data"] = "x" * 3_000_000
     error = failure(publish_many, messages)
     assert [isinstance(each, Receipt) for each in error.results] == [True, True, False, True, False, True]
-    assert (error is error.results[2], error.status, error.results[4].status) == (True, status, status)
+    assert (error is error.results[2], error.status, error.results[4].status) == (True, 413, 413)
     assert str(error.results[4]).startswith("An earlier message of the channel has failed")
     assert (stored(wrs, room), stored(wrs, other)) == (["a"], [*"abc"])
 

@@ -112,7 +112,7 @@ def test_calls_that_follow_each_other_share_a_publisher(server: Scripted, publis
     publisher = publisher_of(server.keys[0])
     assert (server.keys, server.queries) == (
         [f"~{publisher}.0.0", "invoice-1", f"~{publisher}.1.1"],
-        [{"keys": "strict"}] * 3,
+        [{"keys": "strict", "errors": "each"}] * 3,
     )
 
 

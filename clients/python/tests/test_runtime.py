@@ -508,7 +508,7 @@ def test_the_proxy_of_the_environment_is_not_used_for_loopback(wrs, proxy, monke
         asyncio.run(AsyncRelay(local, wrs.api_token, retry_for=0).publish("room:1", "direct"))
     with pytest.raises(RelayError):
         Relay("http://relay.invalid", retry_for=0).publish("room:1", "through the proxy")
-    assert targets == ["http://relay.invalid/messages?keys=strict"]
+    assert targets == ["http://relay.invalid/messages?keys=strict&errors=each"]
 
 
 @pytest.mark.parametrize(("name", "value"), [("all_proxy", "socks4://127.0.0.1:1"), ("no_proxy", "localhost,fd00::/8")])

@@ -118,19 +118,22 @@ def test_only_a_request_for_one_caller_runs_in_the_context_of_a_caller(connect, 
 
 
 @both_clients
-def test_a_bad_message_fails_only_its_caller(wrs, connect, kind):
+@pytest.mark.parametrize(("has_firewall", "requests"), [(False, 2), (True, 7)])
+def test_a_bad_message_fails_only_its_caller(wrs, connect, kind, has_firewall, requests):
     callers, room, closed = connect(kind), unique("room"), unique("room")
     wrs.relay.close_stream(closed)
-    callers.rule = lambda messages, forward: (403, {}) if "attack" in str(messages) else forward()
+    callers.rule = lambda messages, forward: (403, {}) if has_firewall and "attack" in str(messages) else forward()
     _, release = callers.block(room)
     good = [callers.queue(room, "a")]
-    bad = [callers.queue(room, "x", name="no name"), callers.queue(closed, "y"), callers.queue(room, "attack")]
-    good += [callers.queue(room, data) for data in "bc"]
+    bad = [callers.queue(room, "x", name="no name"), callers.queue(closed, "y"), callers.queue(closed, "attack")]
+    good += [callers.queue(room, "b")]
     release()
     results(good)
     errors = [call.exception(PATIENCE) for call in bad]
-    assert [(error.status, error.is_uncertain) for error in errors] == [(400, False), (409, False), (403, False)]
-    assert stored(wrs, room) == ["first", "a", "b", "c"]
+    assert [error.status for error in errors] == [400, 409, 403 if has_firewall else 409]
+    assert not any(error.is_uncertain for error in errors)
+    assert (sorted(stored(wrs, room)), len(callers.gateway.requests)) == (["a", "b", "first"], requests)
+    until(callers.lanes, [])
 
 
 @both_clients

@@ -11,9 +11,11 @@ from ._http import Encoded, Http, to_json
 
 # The server's limit for one request.
 MESSAGES_MAX = 1000
+# An invalid message fails alone, and each failure is explained.
+BATCH_QUERY = "?keys=strict&errors=each"
 # What a request adds to a message: a comma, and `resent` in a retry.
 ENVELOPE_BYTES = len(',"resent":240000,')
-# One message can make wrs, or a firewall in front of it, refuse a whole request with these. Nothing was published then.
+# A firewall or a size limit refuses a whole request with these, so its parts may be accepted. Nothing was published then.
 DIVISIBLE_STATUSES = (400, 403, 413)
 
 
@@ -45,16 +47,13 @@ class Entry(Delivery):
 
 def read_results(response: Any, channels: Sequence[str]) -> list[Receipt | RelayError]:
     results: list[Receipt | RelayError] = []
-    # The response explains only its first failure.
-    explanation = response.get("message")
     for channel, result in zip(channels, response["data"], strict=True):
         status, code = result["status"], result.get("code")
         if status < 300:
             results.append(Receipt(result.get("cursor"), result.get("clients", 0), bool(result.get("repeated"))))
             continue
-        text = explanation or f"The message for {channel} was refused with {status} {code or ''}".strip()
+        text = f"The message for {channel} failed: {result.get('detail') or code or status}"
         results.append(RelayError(text, status, code, result.get("retryAfter", 0), group=result.get("group")))
-        explanation = None
     return results
 
 
@@ -72,7 +71,7 @@ async def send_batch(http: Http, entries: Sequence[Entry]) -> bool:
 
     def query() -> str:
         ages.extend(entry.begin() for entry in entries)
-        return "?keys=strict" if len(ages) > 1 or ages[0] is None else f"?keys=strict&resent={ages[0]}"
+        return BATCH_QUERY if len(ages) > 1 or ages[0] is None else f"{BATCH_QUERY}&resent={ages[0]}"
 
     def body() -> Encoded:
         # In the query, the age of one message would make the server doubt the others.

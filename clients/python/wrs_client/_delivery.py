@@ -77,15 +77,15 @@ class Delivery:
 
 
 async def send_attempt(
-    http: Http, path: str, body: Any, deliveries: Sequence[Delivery], key: str | None = None, *, in_loop: bool = False
+    http: Http, path: str, query: str, body: Any, deliveries: Sequence[Delivery], **options: Any
 ) -> Any:
     """Makes one attempt at `deliveries`, and returns the body of the response."""
 
-    def query() -> str:
+    def with_age() -> str:
         ages = [age for delivery in deliveries if (age := delivery.begin()) is not None]
-        return f"?keys=strict&resent={max(ages)}" if ages else "?keys=strict"
+        return f"{query}&resent={max(ages)}" if ages else query
 
-    return await http.send("POST", path, body, key=key, query=query, needs="data", in_loop=in_loop)
+    return await http.send("POST", path, body, query=with_age, needs="data", **options)
 
 
 async def retry_pending(
@@ -119,7 +119,9 @@ async def publish_once(
 
     async def attempt() -> None:
         try:
-            delivery.record(await send_attempt(http, path, body, [delivery], key.text, in_loop=True))
+            delivery.record(
+                await send_attempt(http, path, "?keys=strict", body, [delivery], key=key.text, in_loop=True)
+            )
         except RelayError as error:
             delivery.record(error)
 

@@ -5,7 +5,7 @@ import contextlib
 from collections.abc import Sequence
 from typing import Any
 
-from ._batch import MESSAGES_MAX, Entry, Receipt, read_results
+from ._batch import BATCH_QUERY, MESSAGES_MAX, Entry, Receipt, read_results
 from ._delivery import Delivery, retry_pending, send_attempt
 from ._errors import NotSent, RelayError
 from ._http import Http, duration, present, to_json
@@ -141,7 +141,6 @@ async def _attempt(http: Http, deliveries: dict[str, Delivery], message: dict[st
 
 
 async def _send(http: Http, channels: dict[str, Delivery], message: dict[str, Any]) -> list[Receipt | RelayError]:
-    response = await send_attempt(
-        http, "/messages", {"messages": [message | {"channels": list(channels)}]}, list(channels.values())
-    )
+    body = {"messages": [message | {"channels": list(channels)}]}
+    response = await send_attempt(http, "/messages", BATCH_QUERY, body, list(channels.values()))
     return read_results(response, list(channels))

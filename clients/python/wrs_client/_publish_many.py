@@ -37,10 +37,10 @@ async def publish_many(http: Http, messages: object) -> list[Any]:
         trace = span.trace_context()
         entries = [
             {
-                channel: _Listed(index, channel, message if "traceparent" in message else message | trace)
+                channel: _Listed(channel, message if "traceparent" in message else message | trace)
                 for channel in ([destination] if isinstance(destination, str) else destination)
             }
-            for index, (destination, message) in enumerate(checked)
+            for destination, message in checked
         ]
         await _List(http, [entry for each in entries for entry in each.values()]).deliver()
         results: list[Receipt | list[Receipt] | RelayError] = [
@@ -49,8 +49,10 @@ async def publish_many(http: Http, messages: object) -> list[Any]:
             else summarize(destination, {channel: entry.outcome for channel, entry in each.items()})
             for (destination, _), each in zip(checked, entries, strict=True)
         ]
-        for result in results:
+        for index, result in enumerate(results):
             if isinstance(result, RelayError):
+                if result.status == 400:
+                    result.args = (f"messages[{index}]: {result}",)
                 result.results = results
                 raise result
         return results
@@ -73,9 +75,8 @@ def _check(name: str, value: object) -> tuple[str | list[str], dict[str, Any]]:
 class _Listed(Entry):
     """It gets its key just before its first attempt, so that a long list needs few publishers."""
 
-    def __init__(self, index: int, channel: str, message: dict[str, Any]) -> None:
+    def __init__(self, channel: str, message: dict[str, Any]) -> None:
         super().__init__(channel, message)
-        self.index = index
         self.needs_key = "key" not in message
         self.key: Key | None = None
 
@@ -171,8 +172,6 @@ class _List:
         elif len(batch) == 1 and not outcome.is_temporary:
             # This message, and not the size of the requests, was the reason to divide them.
             self._count_max = MESSAGES_MAX
-            # The server names the position in the request, but the caller knows only that in the list.
-            outcome.args = (str(outcome).replace("messages[0]", f"messages[{batch[0].index}]", 1),)
 
     def _take(self, rest: collections.deque[_Listed], stopped: set[str]) -> Iterator[_Listed]:
         """Removes the entries of the next request, and those that are skipped on the way."""

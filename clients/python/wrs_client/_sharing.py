@@ -52,8 +52,8 @@ class _Sender:
 
     def __init__(self) -> None:
         self.is_new = True
-        self.parts: list[list[_Call]] = []
-        """The calls that it has taken and not finished. The last part is in flight."""
+        self.calls: list[_Call] = []
+        """The calls that it has taken and not finished."""
 
 
 class _Lane:
@@ -220,8 +220,16 @@ class Sharing:
         _is_inside.set(True)
         while self._take(lane, sender):
             self._advance(lane)
-            while sender.parts:
-                await self._send_part(sender.parts)
+            calls = [call for call in sender.calls if call.state != "left"]
+            is_refused = calls and not await send_batch(self._http, [call.entry for call in calls])
+            with self._lock:
+                sender.calls = []
+                for call in calls:
+                    if is_refused and call.state != "left":
+                        # A message that a firewall dislikes must fail only its own caller.
+                        self._send_alone(lane, call)
+                    else:
+                        call.signal.set()
             # Callers that publish in a loop can now join the next request.
             await self._http.io.sleep(0)
 
@@ -232,24 +240,14 @@ class Sharing:
                 sender.is_new = lane.is_starting = False
             calls = lane.take(BODY_BYTES_MAX) if lane.needs_sender else []
             if len(calls) > 1:
-                sender.parts.append(calls)
+                sender.calls = calls
                 lane.senders.add(sender)
             elif calls:
                 self._send_alone(lane, calls[0])
             return len(calls) > 1
 
-    async def _send_part(self, parts: list[list[_Call]]) -> None:
-        """Sends the last part, or replaces it with its halves, so that a bad message fails only its own caller."""
-        calls = [call for call in parts[-1] if call.state != "left"]
-        if calls and not await send_batch(self._http, [call.entry for call in calls]):
-            parts[-1:] = calls[len(calls) // 2 :], calls[: len(calls) // 2]
-            return
-        parts.pop()
-        for call in calls:
-            call.signal.set()
-
     def _end(self, lane: _Lane, sender: _Sender, error: BaseException | None) -> None:
-        for call in (call for part in sender.parts for call in part):
+        for call in sender.calls:
             if isinstance(error, Exception):
                 call.fault = error
             else:

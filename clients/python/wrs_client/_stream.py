@@ -17,8 +17,8 @@ from ._fate import Fate, fate_of_task, has_timed_out
 from ._http import Http, log, to_json
 from ._observed_event import ObservedEvent
 from ._segments import check_segment
-from ._stream_channel import StreamChannel
 from ._stream_buffer import StreamBuffer
+from ._stream_channel import StreamChannel
 from ._stream_sender import HEARTBEAT_SECONDS, StreamSender
 from ._values import Duration, optional, refusal, to_flag, to_seconds
 

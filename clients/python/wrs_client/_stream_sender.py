@@ -8,8 +8,8 @@ from typing import Any
 from ._errors import StreamClosed
 from ._http import log
 from ._io import Io
-from ._stream_channel import StreamChannel
 from ._stream_buffer import StreamBuffer
+from ._stream_channel import StreamChannel
 
 TEXT_SECONDS = 0.05
 PROGRESS_SECONDS = 0.5

@@ -12,7 +12,7 @@ use super::json_message::{Defaults, JsonMessage, str_field};
 use super::message_key::{KeyName, KeyParameters, digest, header_digest};
 use super::meta::{check_user, requested_meta, user_field};
 use super::options::task::read_wait;
-use super::options::{Given, Judge, body_text, opt, tables};
+use super::options::{Given, Judge, Opt, body_text, opt, tables};
 use super::problem::{Problem, malformed, malformed_body};
 use super::response::{put_json_text, put_message};
 use super::warnings::Warnings;
@@ -33,8 +33,8 @@ pub(crate) const BATCH_PATH: &str = "/messages";
 pub const PAIRS_MAX: usize = 1_000;
 /// The address of a client inside the node's own process. No real peer has it, because routers discard it (RFC 6666).
 ///
-/// It confers no rights. In a batch from it, the first failure of a channel gives the channel's later messages 424, and each failure has
-/// its `detail`. An unknown field is an error, and a message can be a command.
+/// It confers no rights. In a batch from it, the first failure of a channel gives the channel's later messages 424. An unknown field
+/// is an error, and a message can be a command.
 pub const OWN_CLIENT: IpAddr = IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1));
 /// The header that limits a batch from [`OWN_CLIENT`]. It has the [`Time`](crate::time::Time) after which nothing more is published, a
 /// space, and how long the batch may take. Both are in nanoseconds.
@@ -76,18 +76,26 @@ pub(crate) struct BatchPair {
 /// The content of a request. Most have one message for one channel.
 #[derive(Debug)]
 pub(crate) struct BatchRequest {
-    pub(crate) entries: SmallVec<BatchEntry, 1>,
+    /// An entry is an error only with `errors=each`.
+    pub(crate) entries: SmallVec<Result<BatchEntry, Problem>, 1>,
     pub(crate) pairs: SmallVec<BatchPair, 1>,
     /// The size of the messages' data, counted once per channel.
     pub(crate) data_bytes: usize,
     pub(crate) wants_strict_keys: bool,
+    /// `errors=each`: an invalid message fails alone, and each failure has its `detail`.
+    pub(crate) wants_each_error: bool,
 }
 
 impl BatchRequest {
-    /// A pair's channel as it was written, and its message.
+    /// A pair's channel as it was written, and its message. Returns `None` if that is invalid.
     pub(crate) fn pair(&self, index: usize) -> Option<(&Arc<str>, &BatchEntry)> {
         let BatchPair { channel, entry } = self.pairs.get(index)?;
-        Some((channel, self.entries.get(*entry)?))
+        Some((channel, self.entries.get(*entry)?.as_ref().ok()?))
+    }
+
+    /// Why a pair's message is invalid.
+    pub(crate) fn error(&self, index: usize) -> Option<&Problem> {
+        self.entries.get(self.pairs.get(index)?.entry)?.as_ref().err()
     }
 
     pub(crate) fn group(&self, index: usize) -> Option<&Arc<str>> {
@@ -115,24 +123,40 @@ pub(crate) fn read_batch(
     warnings: &mut Warnings,
 ) -> Result<BatchRequest, Problem> {
     let (meta, key) = (requested_meta(&head.headers)?, header_digest(&head.headers)?);
-    let wait = read_wait(&tables::BATCH.read_query(head.target.query()))?.unwrap_or_default();
-    let KeyParameters { is_strict, resent_ms } = KeyParameters::read(head.target.query())?;
+    let query = tables::BATCH.read_query(head.target.query());
+    let wait = read_wait(&query)?.unwrap_or_default();
+    let wants_each_error = match query.get(&opt::ERRORS).text()?.as_deref() {
+        None => false,
+        Some("each") => true,
+        Some(_) => return Err(malformed("The parameter \"errors\" must be \"each\".")),
+    };
+    let KeyParameters { is_strict: wants_strict_keys, resent_ms } = KeyParameters::read(head.target.query())?;
     let body = body_text(body).map_err(malformed_body)?;
     let body = text::trim(&body);
-    let mut request =
-        BatchRequest { entries: SmallVec::new(), pairs: SmallVec::new(), data_bytes: 0, wants_strict_keys: is_strict };
+    let mut request = BatchRequest {
+        entries: SmallVec::new(),
+        pairs: SmallVec::new(),
+        data_bytes: 0,
+        wants_strict_keys,
+        wants_each_error,
+    };
     let mut bytes = 0_usize;
-    let mut add = |fields: &Given| {
+    let mut add = |fields: &Given, verdict: Result<(), Problem>| {
         let index = request.entries.len();
         // A key is ASCII, so the first byte keeps this input apart from every key of a single message.
         let key = key.map(|key| KeyName::Own(digest(&[&[0xFD], &key.to_le_bytes(), &(index as u64).to_le_bytes()])));
         let defaults = Defaults { wait, key, resent_ms, ..Defaults::default() };
-        let (channels, mut entry) =
-            read_entry(fields, defaults, is_own, config).map_err(|problem| locate(index, problem))?;
-        let own = &mut entry.message.options.meta;
-        own.user = own.user.take().or_else(|| meta.user.clone());
-        own.name = own.name.take().or_else(|| meta.name.clone());
-        bytes = bytes.saturating_add(entry.message.payload.len().saturating_mul(channels.len()));
+        let (channels, entry) = match verdict.and_then(|()| read_entry(fields, defaults, is_own, config)) {
+            Ok((channels, mut entry)) => {
+                let own = &mut entry.message.options.meta;
+                own.user = own.user.take().or_else(|| meta.user.clone());
+                own.name = own.name.take().or_else(|| meta.name.clone());
+                bytes = bytes.saturating_add(entry.message.payload.len().saturating_mul(channels.len()));
+                (channels, Ok(entry))
+            }
+            Err(problem) if wants_each_error => (channels_of_invalid(fields)?, Err(problem)),
+            Err(problem) => return Err(locate(index, problem)),
+        };
         request.entries.push(entry);
         request.pairs.extend(channels.into_iter().map(|channel| BatchPair { channel, entry: index }));
         if request.pairs.len() > PAIRS_MAX { Err(too_many_pairs()) } else { Ok(()) }
@@ -143,12 +167,13 @@ pub(crate) fn read_batch(
         || Given::new(&tables::BATCH_ENTRY),
         Given::add_known,
     ) {
-        Some(entries) => entries.iter().try_for_each(add)?,
+        Some(entries) => entries.iter().try_for_each(|fields| add(fields, Ok(())))?,
         // Reading one level at a time finds what is wrong or unknown, and where.
         None => {
             let mut judge = Judge::new(&tables::BATCH_ENTRY, if is_own { "" } else { "messages[]" }).strict_if(is_own);
-            for (index, entry) in listed_entries(body, warnings)?.into_iter().enumerate() {
-                add(&entry_fields(entry, &mut judge).map_err(|problem| locate(index, problem))?)?;
+            for entry in listed_entries(body, warnings)? {
+                let (fields, verdict) = entry_fields(entry, &mut judge);
+                add(&fields, verdict)?;
             }
             warnings.merge(judge.finish()?);
         }
@@ -173,16 +198,19 @@ fn listed_entries<'b>(body: &'b str, warnings: &mut Warnings) -> Result<SmallVec
     let (mut given, mut judge) = (Given::new(&tables::BATCH_BODY), Judge::new(&tables::BATCH_BODY, ""));
     given.add_message(body, &mut |name, written| judge.note(name, written)).map_err(malformed_body)?;
     warnings.merge(judge.finish()?);
-    message_list(given.json(&opt::MESSAGES))
+    read_list(&given, &opt::MESSAGES)
 }
 
-fn entry_fields<'b>(entry: &'b RawValue, judge: &mut Judge) -> Result<Given<'b>, Problem> {
+/// Returns the fields of a message, and the first mistake in their names. A malformed message has no fields.
+fn entry_fields<'b>(entry: &'b RawValue, judge: &mut Judge) -> (Given<'b>, Result<(), Problem>) {
     let mut given = Given::new(&tables::BATCH_ENTRY);
-    given.add_message(entry.get(), &mut |name, written| judge.note(name, written)).map_err(|fault| match fault {
-        BodyFault::Malformed(why) => malformed(format!("The message is malformed: {why}.")),
-        _ => malformed("The message is not a JSON object."),
-    })?;
-    judge.check().map(|()| given)
+    let read = given.add_message(entry.get(), &mut |name, written| judge.note(name, written));
+    let problem = match (read, judge.check()) {
+        (Ok(()), verdict) => return (given, verdict),
+        (Err(BodyFault::Malformed(why)), _) => malformed(format!("The message is malformed: {why}.")),
+        (Err(_), _) => malformed("The message is not a JSON object."),
+    };
+    (Given::new(&tables::BATCH_ENTRY), Err(problem))
 }
 
 fn too_large(detail: String) -> Problem {
@@ -205,10 +233,10 @@ fn not_a_list(name: &str) -> Problem {
     malformed(format!("The field \"{name}\" must be a list with at least one element."))
 }
 
-/// Reads the required list of 1 to [`PAIRS_MAX`] messages.
-fn message_list(value: Option<&RawValue>) -> Result<SmallVec<&RawValue, 1>, Problem> {
-    let invalid = || not_a_list("messages");
-    let json = value.ok_or_else(invalid)?.get();
+/// Reads a required list of 1 to [`PAIRS_MAX`] elements.
+fn read_list<'b>(given: &Given<'b>, field: &Opt) -> Result<SmallVec<&'b RawValue, 1>, Problem> {
+    let invalid = || not_a_list(field.name);
+    let json = given.json(field).ok_or_else(invalid)?.get();
     // Counted first, because a long list of short elements takes many times its size in memory.
     match serde_json::from_str::<Vec<serde::de::IgnoredAny>>(json).map_err(|_| invalid())?.len() {
         0 => Err(invalid()),
@@ -232,6 +260,16 @@ fn channel_names(value: Option<&RawValue>) -> Result<ChannelNames, Problem> {
         _ if !is_complete => Err(malformed("The field \"channels\" must list channel names or ids.")),
         0 => Err(not_a_list("channels")),
         _ => Ok(names),
+    }
+}
+
+/// The channels in the results of an invalid message. One that cannot be read is empty, so that the results still match the request.
+fn channels_of_invalid(given: &Given) -> Result<ChannelNames, Problem> {
+    let name = |json| members::string(json).filter(|name| name.len() <= CHANNEL_BYTES_MAX).unwrap_or_default().into();
+    match read_list(given, &opt::CHANNEL_LIST) {
+        Ok(list) => Ok(list.into_iter().map(name).collect()),
+        Err(problem) if problem.status == StatusCode::PAYLOAD_TOO_LARGE => Err(problem),
+        Err(_) => Ok([Arc::from("")].into()),
     }
 }
 

@@ -102,7 +102,7 @@ impl Batches {
         let mut warnings = crate::api::Warnings::default();
         let mut content =
             read_batch(request.head, request.body, request.from == OWN_CLIENT, io.cx.config, &mut warnings)?;
-        for entry in &mut content.entries {
+        for entry in content.entries.iter_mut().flatten() {
             entry.message.options.add_upload_time(|| io.transport.upload_seconds(request.conn()));
         }
         io.transport.response_options().set_warnings(request.conn(), warnings);
@@ -253,7 +253,7 @@ impl Batches {
     fn respond(&mut self, io: &mut Io, key: Key, why: &str, reason: Reason) {
         let Some(mut batch) = self.remove(io, key) else { return };
         batch.fail_open_pairs(io, why, reason);
-        let (has_strict_keys, has_details) = (batch.wants_strict_keys(), batch.client().is_own());
+        let (has_strict_keys, has_details) = (batch.wants_strict_keys(), batch.wants_each_error());
         let Some(stream) = io.remove_request(batch.client().conn) else { return };
         let results = batch.results();
         if batch.is_single() {

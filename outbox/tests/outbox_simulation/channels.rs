@@ -127,12 +127,13 @@ impl Channels {
     pub(crate) fn publish(&mut self, now: Time, body: &[u8], limit: Duration, coin: bool) -> (Duration, u16, Value) {
         let body: Value = serde_json::from_slice(body).unwrap();
         let messages = body["messages"].as_array().unwrap();
-        if messages.iter().any(|message| message["data"].as_str().unwrap().contains("invalid")) {
-            return (Duration::ZERO, 400, json!({"code": "malformed"}));
-        }
         let (mut ended, mut duration, mut results) = (BTreeMap::new(), Duration::ZERO, Vec::new());
         let mut full = BTreeSet::new();
         for message in messages {
+            if message["data"].as_str().unwrap().contains("invalid") {
+                results.push(json!({"status": 400, "code": "malformed"}));
+                continue;
+            }
             let index: usize = message["data"].as_str().unwrap().split(' ').next().unwrap().parse().unwrap();
             let channel = self.records[index].place.0.clone();
             let (status, code) = match (ended.get(&channel), self.obstacle(now, &(channel.clone(), None))) {

@@ -208,7 +208,7 @@ pub(crate) struct Judge {
     table: &'static Table,
     /// The field whose value is being read, or empty.
     parent: &'static str,
-    /// The unknown fields that have their verdict.
+    /// The unknown fields that are no mistake.
     examined: BTreeSet<Box<str>>,
     warnings: Warnings,
     first_mistake: Option<Problem>,
@@ -251,9 +251,13 @@ impl Judge {
             }
             false => self.examine(name, written).err(),
         };
+        // The next message of a batch may make the same mistake.
+        if self.first_mistake.is_some() {
+            self.examined.remove(name);
+        }
     }
 
-    /// Returns the first mistake so far. Without one, the judge can continue with another object.
+    /// Returns the first mistake so far. The judge can then continue with another object.
     pub(crate) fn check(&mut self) -> Result<(), Problem> {
         self.first_mistake.take().map_or(Ok(()), Err)
     }

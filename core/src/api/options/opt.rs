@@ -36,6 +36,7 @@ pub(crate) const NAME: Opt = opt("name", Text);
 pub(crate) const USER: Opt = opt("user", Text);
 pub(crate) const KEY: Opt = opt("key", Text);
 pub(crate) const KEYS: Opt = opt("keys", Text);
+pub(crate) const ERRORS: Opt = opt("errors", Text);
 pub(crate) const RESENT: Opt = opt("resent", Count(clamped(0, u64::MAX)));
 pub(crate) const TRACEPARENT: Opt = opt("traceparent", Text);
 pub(crate) const TRACESTATE: Opt = opt("tracestate", Text);

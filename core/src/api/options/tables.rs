@@ -45,7 +45,7 @@ pub(crate) const BATCH: Table = Table {
     headers: Some(&Table { elsewhere: (TASK, IN_EACH_MESSAGE), ..HEADERS.hinting(&[("key", Say(IN_EACH_MESSAGE))]) }),
     hints: &[("channel channels data type name key user", Say(IN_EACH_MESSAGE)), OTHER_DELAY, OTHER_AT],
     elsewhere: (TASK, IN_EACH_MESSAGE),
-    ..Table::of(&[(Query, &[opt::KEYS, opt::RESENT, DELAY, AT])])
+    ..Table::of(&[(Query, &[opt::KEYS, opt::RESENT, opt::ERRORS, DELAY, AT])])
 };
 /// The body of `POST /messages`.
 pub const BATCH_BODY: Table = Table::of(&[(Body, &[opt::MESSAGES]), API_TOKEN]);

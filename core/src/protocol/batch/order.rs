@@ -78,7 +78,7 @@ pub(super) struct GroupOrder {
 }
 
 impl GroupOrder {
-    /// Returns `None` for a pair whose channel is invalid. It fails without having been admitted.
+    /// Returns `None` for a pair whose channel or message is invalid. It fails without having been admitted.
     fn line(&mut self, pair: usize) -> Option<&mut Line> {
         self.lines.get_mut((*self.by_pair.get(pair)?)?)
     }

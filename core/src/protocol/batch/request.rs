@@ -101,7 +101,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn is_own(&self) -> bool {
+    fn is_own(&self) -> bool {
         self.from == OWN_CLIENT
     }
 
@@ -146,7 +146,7 @@ impl Batch {
         hash_key: &HashKey,
     ) -> Self {
         let pairs = request.pairs.len();
-        let has_groups = pairs > 1 && request.entries.iter().any(|entry| entry.message.options.group().is_some());
+        let has_groups = pairs > 1 && (0..pairs).any(|pair| request.group(pair).is_some());
         Batch {
             order: match pairs > 1 && client.is_own() {
                 true => Some(Box::new(GroupOrder::strict())),
@@ -176,6 +176,10 @@ impl Batch {
 
     pub(super) fn wants_strict_keys(&self) -> bool {
         self.request.wants_strict_keys
+    }
+
+    pub(super) fn wants_each_error(&self) -> bool {
+        self.request.wants_each_error
     }
 
     pub(super) fn has_pairs_to_start(&self) -> bool {
@@ -231,6 +235,11 @@ impl Batch {
     pub(super) fn start_next(&mut self, io: &mut Io, gathered: &mut Gathered) -> Option<(usize, Option<Awaited>)> {
         let released = self.order.as_mut().and_then(|order| order.next_released(|pair| self.request.group(pair)));
         let index = released.or_else(|| self.resumed.pop_front()).or_else(|| self.unstarted.next())?;
+        // An invalid message never enters the order. No retry can succeed, so later messages have no reason to wait for it.
+        if let Some(problem) = self.request.error(index).cloned() {
+            self.settle(io, index, Err(problem));
+            return Some((0, None));
+        }
         let (channel, entry) = self.request.pair(index)?;
         // The check of a user's rights can visit all their claims.
         let claims_bytes = self.client.principal.identity().map_or(0, |identity| identity.bytes());
@@ -477,14 +486,14 @@ impl Batch {
 
     /// Records the result of a pair.
     fn settle(&mut self, io: &mut Io, index: usize, result: Result<Receipt, Problem>) {
-        let Some(((channel, entry), state)) = self.request.pair(index).zip(self.states.get_mut(index)) else {
+        let Some((pair, state)) = self.request.pairs.get(index).zip(self.states.get_mut(index)) else {
             return debug_assert!(false, "the batch has no pair {index}");
         };
         // A pair that is only held back is no refusal of its own.
         if let Some(problem) = result.as_ref().err().filter(|problem| problem.status != StatusCode::FAILED_DEPENDENCY) {
-            self.client.record_refusal(io, channel, problem);
+            self.client.record_refusal(io, &pair.channel, problem);
             if let Some(order) = &mut self.order {
-                order.on_failed(index, entry.message.options.group(), problem);
+                order.on_failed(index, self.request.group(index), problem);
             }
         }
         match std::mem::replace(state, State::Done(result)) {

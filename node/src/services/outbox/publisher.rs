@@ -57,7 +57,7 @@ impl Publisher {
 
     pub(super) async fn publish(&mut self, request: &Request) -> Result<(u16, Vec<u8>), String> {
         let header = format!("{DEADLINE_HEADER}: {} {}\r\n", request.deadline.as_nanos(), request.patience.as_nanos());
-        self.request("POST /messages", &header, &request.body).await
+        self.request("POST /messages?errors=each", &header, &request.body).await
     }
 
     /// Returns the status and the body of the response.

@@ -57,6 +57,65 @@ fn each_pair_has_its_result_in_order() {
     );
 }
 
+fn publish_each(app: &mut App, messages: &str) -> Value {
+    app.manage("POST", "/messages?errors=each", &format!(r#"{{"messages":[{messages}]}}"#))
+}
+
+#[test]
+fn with_errors_each_an_invalid_message_fails_alone() {
+    let mut app = start(&["WRS_MAX_MESSAGE_SIZE=1KiB"]);
+    let (valid, long) = (r#"{"channels":["log:a"],"data":"x"}"#, "x".repeat(2_000));
+    let cases: [(&str, u16, &[&str]); _] = [
+        (r#"{"channels":["log:a","log:b"]}"#, 400, &["log:a", "log:b"]),
+        (r#"{"channels":["log:a"],"data":"\ud800"}"#, 400, &["log:a"]),
+        (r#"{"id":"k","channels":["log:a"],"data":1}"#, 400, &["log:a"]),
+        (&format!(r#"{{"channels":["log:a"],"data":"{long}"}}"#), 413, &["log:a"]),
+        (&format!(r#"{{"channels":[7,"log:a","{long}"],"data":1}}"#), 400, &["", "log:a", ""]),
+        (r#"{"channels":[],"data":1}"#, 400, &[""]),
+        (r#"{"channels":["log:a","log:b"],"id":"k","data":1,"data":2}"#, 400, &[""]),
+        ("7", 400, &[""]),
+    ];
+    for (invalid, status, channels) in cases {
+        // The second one shows that a mistake is not only reported once.
+        let messages = [invalid, valid, invalid, valid].join(",");
+        let results = publish_each(&mut app, &messages);
+        let statuses = [vec![status; channels.len()], vec![200]].concat().repeat(2);
+        assert_eq!(column(&results, "status"), json!(statuses), "{invalid}");
+        assert_eq!(column(&results, "channel"), json!([channels, &["log:a"]].concat().repeat(2)));
+        assert_eq!(publish_each(&mut app, invalid)[0], results[0]);
+
+        let whole = app.request("POST", "/messages", API_TOKEN, "", &format!(r#"{{"messages":[{messages}]}}"#));
+        assert_eq!(whole.status, status);
+        assert_eq!(body(&whole)["detail"], format!("messages[0]: {}", results[0]["detail"].as_str().unwrap()));
+    }
+    assert_eq!(column(&history(&mut app, "log:a"), "data"), json!(vec!["x"; 2 * cases.len()]));
+}
+
+#[test]
+fn errors_each_still_refuses_what_concerns_the_whole_request() {
+    let mut app = start(&[]);
+    let to = |count| json!({"channels": vec!["log:a"; count]});
+    for (value, messages, status) in [
+        ("each", json!([]), 400),
+        ("each", json!([to(1_001)]), 413),
+        ("each", json!([to(600), to(600)]), 413),
+        ("all", json!([{"channels": ["log:a"], "data": 1}]), 400),
+    ] {
+        let text = json!({"messages": messages}).to_string();
+        assert_eq!(app.request("POST", &format!("/messages?errors={value}"), API_TOKEN, "", &text).status, status);
+    }
+}
+
+#[test]
+fn an_invalid_message_keeps_its_position_so_that_a_corrected_batch_adds_only_it() {
+    let mut app = start(&[]);
+    for first in [json!({"channels": ["log:a"]}), json!({"channels": ["log:a"], "data": "1"})] {
+        let text = json!({"messages": [first, {"channels": ["log:a"], "data": "2"}]}).to_string();
+        app.request("POST", "/messages?errors=each", API_TOKEN, "Idempotency-Key: k\r\n", &text);
+    }
+    assert_eq!(column(&history(&mut app, "log:a"), "data"), json!(["2", "1"]));
+}
+
 #[test]
 fn order_holds_per_channel_also_while_it_is_created() {
     let mut app = start(&[]);

@@ -29,7 +29,8 @@ fn task(group: Option<&str>, data: &str) -> Value {
 }
 
 fn post(jobs: &mut Jobs, messages: &[Value]) -> Vec<Value> {
-    let results = jobs.app.manage("POST", "/messages?keys=strict", &json!({"messages": messages}).to_string());
+    let results =
+        jobs.app.manage("POST", "/messages?keys=strict&errors=each", &json!({"messages": messages}).to_string());
     results.as_array().unwrap().clone()
 }
 
@@ -54,6 +55,18 @@ fn a_permanent_refusal_holds_nothing_back() {
     let tasks =
         [task(Some("a"), "1"), task(Some("a"), &"x".repeat(2_000)), task(Some("a b"), "2"), task(Some("a"), "3")];
     assert_eq!(statuses(&post(&mut jobs, &tasks)), [200, 413, 400, 200]);
+}
+
+#[test]
+fn an_invalid_task_neither_holds_back_its_group_nor_lets_it_overtake() {
+    let mut jobs = named_queue(&json!({"bytes": 1_000}));
+    let (large, invalid) = ("x".repeat(900), json!({"channels": ["jobs:a"], "group": "a"}));
+    let [first, refused, last] = [&*large, &*large, "3"].map(|data| task(Some("a"), data));
+    assert_eq!(
+        statuses(&post(&mut jobs, &[invalid.clone(), first, refused, invalid, last])),
+        [400, 200, 503, 400, 503]
+    );
+    assert_eq!(jobs.work_off(), [&*large]);
 }
 
 #[test]

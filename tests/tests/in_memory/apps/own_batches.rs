@@ -27,7 +27,7 @@ fn publish(app: &mut App, messages: &[Value]) -> Vec<Value> {
 
 fn publish_with(app: &mut App, headers: &str, messages: &[Value]) -> Vec<Value> {
     let (conn, text) = (app.node.open(OWN_CLIENT, false), json!({"messages": messages}).to_string());
-    app.node.write(conn, request_text("POST", "/messages", API_TOKEN, headers, &text).as_bytes());
+    app.node.write(conn, request_text("POST", "/messages?errors=each", API_TOKEN, headers, &text).as_bytes());
     let response = (0..150).find_map(|_| {
         app.node.advance(STEP);
         app.node.response(conn)
@@ -149,6 +149,15 @@ fn any_failure_ends_its_channel_and_no_other() {
     let messages = [message("log:a", "1"), delayed, message("log:a", "2"), message("log:b", "3")];
     assert_eq!(statuses(&publish(&mut app, &messages)), [200, 409, 424, 200]);
     assert_eq!(statuses(&publish(&mut app, &[message("none:a", "1"), message("none:a", "2")])), [404, 424]);
+}
+
+#[test]
+fn an_invalid_message_ends_nothing_and_always_gets_its_own_error() {
+    let mut app = start();
+    let invalid = json!({"channels": ["mail:a"], "data": "x", "group": "g1", "colour": "red"});
+    let [first, full, other] = tasks_in([1, 1, 2], "a").try_into().unwrap();
+    let results = publish(&mut app, &[invalid.clone(), first, full, invalid, other]);
+    assert_eq!(statuses(&results), [400, 200, 429, 400, 200]);
 }
 
 #[test]

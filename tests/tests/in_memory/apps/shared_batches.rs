@@ -52,6 +52,19 @@ fn count_histories(relays: &Relays) -> usize {
 }
 
 #[test]
+fn the_messages_around_an_invalid_one_keep_their_order() {
+    on_each_engine(|kind| {
+        let mut relays = start(kind);
+        let messages = ["text", "video", "text"].iter().zip(1..);
+        let messages = messages.map(|(kind, data)| json!({"channels": ["room:1"], "type": kind, "data": data}));
+        let text = json!({"messages": Vec::from_iter(messages)}).to_string();
+        assert_eq!(relays.manage(0, "POST", "/messages?errors=each", &text)[1]["status"], 400);
+        let history = relays.manage(1, "GET", "/channels/room:1/messages?since=all&wait=0", "");
+        assert_eq!(Vec::from_iter(history.as_array().unwrap().iter().map(|kept| &kept["data"])), ["1", "3"]);
+    });
+}
+
+#[test]
 fn a_page_subscribes_to_50_new_channels_within_12_round_trips() {
     on_each_engine(|kind| {
         let mut relays = start(kind);

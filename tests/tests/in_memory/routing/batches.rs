@@ -49,6 +49,23 @@ fn publish(cluster: &mut Cluster, at: At, users: usize, data: &str) -> (Vec<Valu
     (std::mem::take(response["data"].as_array_mut().unwrap()), cluster.peer_messages() - before)
 }
 
+#[test]
+fn the_messages_around_invalid_ones_keep_their_order_on_every_node() {
+    let cluster = &mut start(3);
+    let channels = Vec::from_iter((0..12).map(|user| format!("user:{user}")));
+    let (valid, invalid) = (json!({"channels": channels, "data": "x"}), json!({"channels": channels}));
+    let body = json!({"messages": [valid, invalid, valid]}).to_string();
+    let head = format!("POST /messages?errors=each HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {API_TOKEN}");
+    let conn = cluster.open((1, 1));
+    cluster.write(conn, format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).as_bytes());
+    let response = response(cluster, conn);
+    let outcomes = response["data"].as_array().unwrap().iter().map(|result| match result["cursor"].as_str() {
+        Some(cursor) => cursor.rsplit('-').next().unwrap(),
+        None => result["code"].as_str().unwrap(),
+    });
+    assert_eq!(Vec::from_iter(outcomes), [["1"; 12], ["malformed"; 12], ["2"; 12]].concat());
+}
+
 /// Delays the parts for one shard until the timeout of their channels has passed. Returns whether all have reached those channels.
 fn delayed_parts_keep_their_channels(nodes: usize) -> bool {
     const USERS: usize = 100;
