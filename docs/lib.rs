@@ -76,6 +76,7 @@ pub static SECTIONS: &[Section] = &[
             page!("quickstart"),
             page!("install", starts_server: true),
             page!("concepts"),
+            page!("tutorial", starts_server: true),
             page!("patterns"),
             page!("channels"),
             page!("users", starts_server: true),
@@ -94,9 +95,6 @@ pub static SECTIONS: &[Section] = &[
         pages: &[
             page!("guide-chat", starts_server: true),
             page!("guide-stream", starts_server: true),
-            page!("guide-job", starts_server: true),
-            page!("guide-tenants", starts_server: true),
-            page!("backend", starts_server: true),
             page!("django", starts_server: true),
             page!("testing", starts_server: true),
             page!("outbox", starts_server: true),

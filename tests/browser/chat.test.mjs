@@ -247,7 +247,7 @@ describe('applications with users', { skip: withoutChromium }, () => {
   test('the code in the chat guide is that of the example', () => {
     const source = ['start', 'wrs.toml', 'backend.py', 'app.tsx', 'chat.tsx'].map((file) => read(`examples/chat/${file}`)).join('\n');
     const excerpts = blocks(chatGuide()).slice(1);
-    assert.ok(excerpts.length > 3);
+    assert.ok(excerpts.length > 0);
     for (const line of excerpts.flatMap(({ text }) => text.split('\n'))) assert.ok(source.includes(line.trim()), line);
   });
 

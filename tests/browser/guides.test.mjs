@@ -10,9 +10,8 @@ import { buffer } from 'node:stream/consumers';
 import { after, before, describe, test } from 'node:test';
 import { pathToFileURL } from 'node:url';
 import { build } from 'esbuild';
-import { Relay } from '../../clients/js/backend/index.js';
 import { eventually, startBrowser, withoutChromium } from './browser.mjs';
-import { followChat, followJob, followNotify, followStream, followTasks } from './guides.mjs';
+import { followChat, followNotify, followStream } from './guides.mjs';
 import { ROOT, createProject } from './installed.mjs';
 import { Reader } from './reader.mjs';
 import { PATIENCE_MS } from './users.mjs';
@@ -24,14 +23,6 @@ const submit = (page, field, text) => page.getByPlaceholder(field).fill(text).th
 const PAGE = `import { createRoot } from 'react-dom/client';
   import App from './web/src/App';
   createRoot(document.getElementById('root')).render(<App />);`;
-
-const DJANGO_REQUESTS = `
-from django.contrib.auth.models import User
-from django.test import Client
-client = Client(HTTP_HOST="localhost")
-assert client.get("/api/token").status_code == 401
-client.force_login(User.objects.create(username="josé"))
-print("result:", client.get("/api/token").json()["token"])`;
 
 describe('the guides', { skip: withoutChromium }, () => {
   let project;
@@ -112,27 +103,9 @@ describe('the guides', { skip: withoutChromium }, () => {
 
   const openAll = (t, origin, ...users) => Promise.all(users.map((user) => open(t, origin, user)));
 
-  // A task that becomes a dead letter without its worker's help, as after a crash in the last attempt.
-  async function reportCrash(reporter) {
-    // These reports are outdated: one task waits for another attempt, and the other is gone.
-    for (const isGone of [false, true]) {
-      const { cursor } = await relay.publish('jobs:exports', { channel: 'stream:bob:retried' }, { delay: 3600 });
-      if (isGone) await relay.cancel('jobs:exports', cursor);
-      await relay.publish('jobs:failures', { queue: 'jobs:exports', cursor });
-    }
-    await relay.publish('jobs:exports', { channel: 'stream:bob:crashed' });
-    const { data: [{ lease }] } = await relay.request('POST', '/channels/jobs:exports/leases', { wait: '30s' });
-    await relay.request('POST', `/channels/jobs:exports/leases/${lease}/nack`, { dead: true });
-    reader.terminal(`source env.sh; ${reporter}`);
-    await soon(async () => (await relay.history('stream:bob:crashed')).map((event) => event.json()), [{ end: 'failed', error: 'The export has failed.' }]);
-    const countReports = ({ data: queue }) => queue.ready + queue.delayed + queue.leased + queue.dead;
-    await soon(() => relay.request('GET', '/channels/jobs:failures').then(countReports), 0);
-    assert.equal((await relay.history('stream:bob:retried')).isClosed, false);
-  }
-
   const BACKENDS = {
-    FastAPI: { start: startFastApi, language: 'python', notify: 'python notify.py', reporter: 'python failures.py' },
-    'Next.js': { start: buildRoutes, language: 'node', notify: 'node web/notify.mjs', reporter: 'node web/failures.mjs' },
+    FastAPI: { start: startFastApi, notify: 'python notify.py' },
+    'Next.js': { start: buildRoutes, notify: 'node web/notify.mjs' },
   };
   for (const [name, backend] of Object.entries(BACKENDS)) {
     test(`build a chat with ${name}`, async (t) => {
@@ -170,22 +143,6 @@ describe('the guides', { skip: withoutChromium }, () => {
       await shows(ada, /^You asked: Start and.*\(stopped\)/);
     });
 
-    test(`run a job, and fail the stream of a crashed one, with ${name}`, async (t) => {
-      await buildChat(t);
-      await followJob(reader, async (workers) => {
-        const bob = await open(t, await startSite(t, backend.start), 'bob');
-        await bob.getByRole('button', { name: 'Export' }).click();
-        await bob.locator('progress[value="0"]').waitFor();
-        const worker = reader.terminal(workers[backend.language]);
-        await shows(bob, 'Ready: export.csv');
-        assert.equal(await bob.locator('progress').getAttribute('value'), '1');
-        // Otherwise the worker would take the task that must crash.
-        await soon(async () => (await relay.request('GET', '/channels/jobs:exports')).data.leased, 0);
-        await worker.stop();
-      });
-      await reportCrash(backend.reporter);
-    });
-
     test(`notify users with ${name}`, async (t) => {
       await buildChat(t);
       await followNotify(reader);
@@ -201,104 +158,6 @@ describe('the guides', { skip: withoutChromium }, () => {
       }
     });
   }
-
-  async function runAuction(t, { worker, sell }) {
-    const origin = await startSite(t, startFastApi);
-    const [ada, bob] = await openAll(t, origin, 'ada', 'bob');
-    async function bid(page, amount, outcome) {
-      await page.getByPlaceholder('Amount').fill(String(amount));
-      await page.keyboard.press('Enter');
-      await page.keyboard.press('Enter');
-      await soon(() => page.locator('output').textContent(), `Your bid of ${amount}: ${outcome}`);
-    }
-    const leaders = (page) => page.locator('ol li').allTextContents();
-
-    reader.terminal(worker);
-    await bid(ada, 5, 'not open');
-    await reader.run(sell);
-    await bob.getByText('The auction is open.').waitFor();
-    // The timer is waiting, and does not block these.
-    await bid(ada, 10, 'accepted');
-    await bid(bob, 10, 'too low');
-    await bid(bob, 20, 'accepted');
-    await soon(() => leaders(ada), ['bob: 20', 'ada: 10']);
-    // The worker would raise for this amount, and block the lot.
-    const tooLarge = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: `{"amount":${2n ** 64n}}` };
-    assert.equal((await fetch(`${origin}/api/lots/lamp/bids`, tooLarge)).status, 422);
-    // It would also raise for a channel whose name is too long. The cookie has the escapes of Python's `http.cookies`.
-    for (const [user, status] of [['"jos\\351"', 200], ['a'.repeat(196), 403]]) {
-      const request = { method: 'POST', headers: { 'Content-Type': 'application/json', Cookie: `user=${user}` }, body: '{"amount":15}' };
-      assert.equal((await fetch(`${origin}/api/lots/lamp/bids`, request)).status, status, user);
-    }
-    await soon(async () => (await relay.history('user:jos!C3!A9').catch(() => [])).map((event) => event.json().text), ['Your bid of 15: too low']);
-    // Like a restart, this causes a gap, which clears the page's messages.
-    await relay.deleteChannel('user:bob');
-    await bob.getByText('The auction has ended.').waitFor();
-    assert.equal(await bob.locator('output').textContent(), 'Your bid of 20: accepted');
-    assert.equal((await relay.history('user:ada')).length, 2, 'a second Enter adds no bid');
-    await bid(ada, 30, 'not open');
-    await ada.reload();
-    await soon(() => leaders(ada), ['bob: 20', 'ada: 10']);
-  }
-
-  test('let users add tasks: bids get their results, and a user\'s own token can add a task but not take any', async (t) => {
-    await buildChat(t);
-    await followTasks(reader, (printed) => runAuction(t, printed));
-    const { data: [{ user, data }] } = await relay.request('GET', '/channels/questions:all/tasks?state=ready');
-    assert.deepEqual([user, data], ['ada', 'Does the lamp work?']);
-    const bob = new Relay(reader.url, await reader.jwt('bob'));
-    await assert.rejects(bob.request('POST', '/channels/questions:all/leases'), { status: 403 });
-    await assert.rejects(bob.publish('jobs:auction', {}, { group: 'lamp', delay: 3600 }), { status: 403 });
-  });
-
-  test('let users add tasks: a bid postpones the end, even if it waits for a worker and runs twice', async (t) => {
-    await buildChat(t);
-    const worker = await followTasks(reader);
-    const queue = 'jobs:auction';
-    const messages = [{ data: { seconds: 2 }, name: 'start' }, { data: { amount: 7 }, name: 'bid', user: 'ada' }];
-    const { data: [, { cursor }] } = await relay.request('POST', '/messages', { messages: messages.map((task) => ({ ...task, channels: [queue], group: 'vase' })) });
-    const { time } = await relay.task(queue, cursor);
-    await soon(() => Date.now() > time + 2000, true);
-    // This bid is in time only because the first one postpones the end.
-    await relay.publish(queue, { amount: 8 }, { name: 'bid', group: 'vase', user: 'bob' });
-    // This worker crashes after it has handled the first bid, and before its ack. A short lease brings the task back soon.
-    reader.write('crashing.py', `import os, wrs_client
-work = wrs_client.Relay.work
-def crash_after_bid(relay, queue, handler):
-    work(relay, queue, lambda task: [handler(task), task.name == "bid" and os._exit(0)], lease=2)
-wrs_client.Relay.work = crash_after_bid
-import auction`);
-    await reader.run('source env.sh; python crashing.py');
-    // Without its channel, wrs has forgotten the key of the first result.
-    await relay.deleteChannel('user:ada');
-    reader.terminal(worker);
-    await soon(async () => (await relay.history('lot:vase')).at(-1).json(), { leaders: [['bob', 8], ['ada', 7]], hasEnded: true });
-    assert.deepEqual((await relay.history('user:ada')).map((event) => event.json()), [{ bid: cursor, text: 'Your bid of 7: accepted' }]);
-  });
-
-  test('let users add tasks: a timer is due at the deadline, and never blocks its lot', async (t) => {
-    await buildChat(t);
-    const worker = await followTasks(reader);
-    const queue = 'jobs:auction';
-    // This task is left over from a lot that the database no longer has.
-    await relay.publish(queue, { lot: 'house', ends: 1 }, { name: 'end', group: 'house' });
-    const add = async (data, options) => relay.task(queue, (await relay.publish(queue, data, options)).cursor);
-    const house = await add({ seconds: 40 * 86_400 }, { name: 'start', group: 'house' });
-    await add({ seconds: 9 }, { name: 'start', group: 'clock' });
-    const bid = await add({ amount: 1 }, { name: 'bid', group: 'clock', user: 'ada' });
-    reader.terminal(worker);
-    // The bid has moved its lot's timer, and has not added a second one.
-    const timers = async () => (await relay.request('GET', `/channels/${queue}/tasks?state=delayed`)).data.map(({ group, due }) => [group, due]).sort();
-    await soon(timers, [['timer:clock', bid.time + 10_000], ['timer:house', house.time + 40 * 86_400_000]]);
-    assert.equal((await relay.request('GET', `/channels/${queue}`)).data.blocked, 0);
-  });
-
-  test('build a chat with Django', (t) => buildChat(t, async () => {
-    const unattended = commands.django.replace('--username ada', '$& --noinput --email ada@example.com');
-    const output = await reader.run(unattended.replace('runserver', `shell -c '${DJANGO_REQUESTS}'`));
-    const [, token] = /result: (\S+)/.exec(output);
-    assert.equal((await new Relay(reader.url, token).history('stream:2:42')).length, 0);
-  }));
 
   test('have a chat that names a typist with two tabs once, and keeps a refused message', async (t) => {
     await buildChat(t);
@@ -327,7 +186,7 @@ import auction`);
 
   test('can all be followed in one directory, and have the right types', async (t) => {
     await buildChat(t);
-    for (const follow of [followStream, followJob, followTasks, followNotify]) await follow(reader);
+    for (const follow of [followStream, followNotify]) await follow(reader);
     await reader.run(`source env.sh; python -c 'import main'; ${ROOT}clients/js/node_modules/.bin/tsc -p web`);
   });
 });

@@ -89,10 +89,10 @@ describe('the manual', { skip: withoutChromium }, () => {
     const { page, leave } = await visit(browser, node.origin, '/readme');
     const expected = {
       reconnect: 'history', expire: 'expiry', persist: 'durability', 'server-sent events': 'subscribe', webhook: 'webhooks', publish: 'publish',
-      llm: 'guide-stream', progress: 'guide-job', test: 'testing', testing: 'testing', CORS: 'configuration', cors: 'configuration', rails: 'backend',
+      llm: 'guide-stream', tutorial: 'tutorial', test: 'testing', testing: 'testing', CORS: 'configuration', cors: 'configuration', rails: 'clients',
       php: 'examples', vue: 'views', svelte: 'views', useChat: 'guide-stream', logout: 'users', cron: 'schedules', pause: 'queue-operations',
       django: 'django', security: 'security', changelog: 'changelog', upgrade: 'production', 'private channel': 'users', 'private channels': 'users',
-      auction: 'examples', 'let users add tasks': 'examples', leaderboard: 'examples', 'run multiple servers': 'scaling',
+      'let users add tasks': 'examples', 'run multiple servers': 'scaling',
       quorum: 'cluster', 'two nodes down': 'cluster', 'clock skew': 'cluster', 'job timeout': 'workers', 'out of memory': 'limits',
       'dead letter': 'queue-operations', docker: 'install', kuber: 'deployment', bullmq: 'guide-migrate', 'pg-boss': 'guide-migrate', keycloak: 'providers',
     };

@@ -1,4 +1,4 @@
-// A private PostgreSQL server.
+// A private PostgreSQL server on a loopback port, whose superuser `postgres` is admitted with any password.
 
 import { execFile, spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -20,7 +20,7 @@ export async function startPostgres(t) {
   const options = { cwd: folder, ...process.getuid() === 0 && { uid: NOBODY, gid: NOBODY } };
   if (options.uid) chownSync(folder, NOBODY, NOBODY);
   const run = (name, ...args) => promisify(execFile)(program(name), args, options);
-  await run('initdb', '--username=test', '--auth=trust', '--encoding=UTF8', '--no-locale', '--no-sync', folder);
+  await run('initdb', '--username=postgres', '--auth=trust', '--encoding=UTF8', '--no-locale', '--no-sync', folder);
   const child = spawn(program('postgres'), ['-D', folder, '-k', folder, `--port=${port}`, '--listen_addresses=127.0.0.1', '--fsync=off'], options);
   const exited = once(child, 'exit');
   const stop = () => { child.kill('SIGQUIT'); return exited; };
@@ -30,6 +30,6 @@ export async function startPostgres(t) {
     child.stderr.on('data', (text) => { if ((said += text).includes('ready to accept connections')) resolve(); });
     exited.then(() => reject(new Error(`PostgreSQL has not started: ${said}`)), reject);
   });
-  const url = `postgres://test@127.0.0.1:${port}/postgres?sslmode=disable`;
-  return { url, stop, execute: (/** @type {string} */ sql) => run('psql', '--no-psqlrc', '--command', sql, url) };
+  const url = `postgres://postgres@127.0.0.1:${port}/postgres?sslmode=disable`;
+  return { port, url, stop, execute: (/** @type {string} */ sql) => run('psql', '--no-psqlrc', '--command', sql, url) };
 }

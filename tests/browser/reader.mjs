@@ -15,14 +15,14 @@ import { section, snippets } from './snippets.mjs';
 import { PATIENCE_MS } from './users.mjs';
 
 // A block that is a file starts with a comment such as `# main.py` or `# Add to main.py`.
-export const FILE = /^(?:#|\/\/|<\?php \/\/|<!--) (Add to )?([\w/.]+\.\w+)(?: -->)?\n/;
-const INSTALLATION = /^(\(cd web && )?(npm (create|install|pack) |npx create-|pip install |python3 -m venv ).*\n/gm;
+export const FILE = /^(?:#|\/\/|--|<\?php \/\/|<!--) (Add to )?([\w/.]+\.\w+)(?: -->)?\n/;
+const INSTALLATION = /^(\(cd web && )?(npm (create|init|install|pack) |npx create-|(\.venv\/bin\/)?pip install |python3 -m venv ).*\n/gm;
 // A guide can ask for this setting in a block or in a sentence.
 const ESCAPES = 'escapes = true\n';
 const STEP = /^```(\w+)\n([^]*?)^```|`escapes = true`/gm;
 
 // These commands have the package of this checkout, so the virtual environment of the guides can be empty.
-const PYTHON_COMMANDS = { python: '', 'django-admin': '-m django', pytest: '-m pytest', uvicorn: '-m uvicorn' };
+const PYTHON_COMMANDS = { python: '', flask: '-m flask', pytest: '-m pytest', uvicorn: '-m uvicorn' };
 
 // The steps of a page that remain to be done. Files are saved on the way to the next step that a test asks for.
 class Guide {
@@ -31,10 +31,10 @@ class Guide {
   #steps;
   #usesSegment;
 
-  constructor(reader, page, copiedFiles) {
+  constructor(reader, page, copiedFiles, isWanted) {
     [this.#reader, this.#page] = [reader, page];
     const blocks = [...section(page).matchAll(STEP)].filter(([, language]) => language !== 'text');
-    this.#steps = blocks.map(([, , code = ESCAPES]) => code.replace(INSTALLATION, '')).filter(Boolean);
+    this.#steps = blocks.map(([, , code = ESCAPES]) => code.replace(INSTALLATION, '')).filter((code) => code && isWanted(code));
     this.#usesSegment = [...this.#steps, ...copiedFiles].some((code) => code.includes('segment('));
   }
 
@@ -86,17 +86,21 @@ export class Reader {
     this.folder = folder;
   }
 
-  // Every guide begins with the quick start, whose first message leaves a channel in the data directory.
-  async followQuickStart() {
+  // Chooses the ports, and provides wrs and the Python commands with these packages.
+  async prepare(packages) {
     [this.port, this.backendPort] = await Promise.all([freePort(), freePort()]);
     [this.url, this.backendUrl] = [this.port, this.backendPort].map((port) => `http://127.0.0.1:${port}`);
     this.write('.venv/bin/activate', '');
     for (const [name, words] of Object.entries(PYTHON_COMMANDS)) {
-      const script = `#!/bin/sh\nexec "${ROOT}examples/run-python" 'django fastapi httpx pytest uvicorn' ${words} "$@"\n`;
+      const script = `#!/bin/sh\nexec "${ROOT}examples/run-python" '${packages}' ${words} "$@"\n`;
       writeFileSync(join(this.folder, '.venv/bin', name), script, { mode: 0o755 });
     }
     symlinkSync(resolve(BINARY), join(this.folder, '.venv/bin/wrs'));
+  }
 
+  // Every guide begins with the quick start, whose first message leaves a channel in the data directory.
+  async followQuickStart() {
+    await this.prepare('fastapi httpx pytest uvicorn');
     const [start, send] = ['Start the server', 'Send a message as a user'].map((heading) => snippets('docs/quickstart.md', heading)[0].text);
     const [, init, command] = /^([^]+)\n(.+) &\n$/.exec(start);
     this.#startCommand = command;
@@ -107,11 +111,12 @@ export class Reader {
   }
 
   // Fails if `steps` leaves out a block of the page. test_guides.py requires such a call for every guide.
-  // A `page` such as `examples/auction` stands for that directory's README, whose reader starts with a copy of the other files.
-  async follow(page, steps) {
+  // A `page` such as `examples/recipes` stands for that directory's README, whose reader starts with a copy of the other files.
+  // `isWanted` can leave out the blocks for another language.
+  async follow(page, steps, isWanted = () => true) {
     const isExample = page.startsWith('examples/');
     const file = isExample ? `${page}/README.md` : `docs/${page}.md`;
-    const guide = new Guide(this, file, isExample ? this.#copy(join(ROOT, page)) : []);
+    const guide = new Guide(this, file, isExample ? this.#copy(join(ROOT, page)) : [], isWanted);
     const result = await steps(guide);
     await guide.finish();
     return result;

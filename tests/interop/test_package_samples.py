@@ -1,6 +1,6 @@
-"""The samples of packages.md, backend.md and feeds.md, as printed, with the wheel and the npm tarball installed outside the checkout.
+"""The samples of packages.md, feeds.md and examples/backend, as printed, with the wheel and the npm tarball installed outside the checkout.
 
-Only the ports and the location of wrs.js are replaced.
+Only the ports are replaced.
 """
 
 import contextlib
@@ -16,7 +16,7 @@ import pytest
 from gateways import HERE
 from processes import PATIENCE, eventually
 from reader import Reader
-from test_docs import Line, examples
+from test_docs import examples
 from websockets.sync.client import connect
 
 CLIENTS = HERE.parents[1] / "clients"
@@ -50,8 +50,7 @@ class PackageReader(Reader):
         self.project = project
 
     def export_secrets(self):
-        """The reference pages start from the server of backend.md."""
-        self.run(self.sample("backend.md", "Start the server", "sh"))
+        self.run(self.sample("quickstart.md", "Give a backend its secrets", "sh"))
 
     def sample(self, page, heading, language):
         [text] = examples(page, language, heading)
@@ -100,6 +99,8 @@ def test_the_reference(stack, binary, project, language):
     assert len(examples("packages.md", language)) == 4, "every sample is run"
     reader = PackageReader(stack, binary, project)
     reader.export_secrets()
+    assert "set `escapes = true`" in (CLIENTS.parent / "docs/packages.md").read_text()
+    reader.configure(lambda text: f"escapes = true\n{text}")
     headings = ["Send and follow messages", "Run a worker", "Sign tokens"]
     follower, worker, signer = (reader.start(language, reader.sample("packages.md", heading, language)) for heading in headings)
     follower.logged("ada hello\n")
@@ -107,10 +108,9 @@ def test_the_reference(stack, binary, project, language):
     follower.logged("ada again\n")
 
     api = {"Authorization": f"Bearer {(reader.folder / 'secrets/api-token').read_text().strip()}"}
-    for headers in (api, api | {"WRS-User": "ada"}):
-        reader.call("POST", reader.port, "/channels/jobs:questions/messages", data="why?", headers=headers).raise_for_status()
+    reader.api("POST", "/messages", json={"messages": [{"channels": ["jobs:questions"], "data": "why?"} | sender for sender in ({}, {"user": "josé"})]})
     read = lambda path: [entry["data"] for entry in reader.call("GET", reader.port, f"/channels/{path}", headers=api).json()["data"]]
-    eventually(lambda: (read("user:ada/messages"), read("jobs:questions/dead")) == (["WHY?"], ["why?"]), lambda: worker.lines)
+    eventually(lambda: (read("user:jos!C3!A9/messages"), read("jobs:questions/dead")) == (["WHY?"], ["why?"]), lambda: worker.lines)
     worker.process.send_signal(signal.SIGINT)
     assert reader.output(worker) == ""
 
@@ -130,12 +130,9 @@ def test_a_feed_collects_the_rooms(stack, binary, project):
 
 
 @pytest.mark.parametrize("language", ["python", "js"])
-def test_the_guide_to_a_backend(stack, binary, project, language):
+def test_the_example_of_a_backend(stack, binary, project, language):
     reader = PackageReader(stack, binary, project)
-    with reader.follow("backend") as guide:
-        reader.run(guide.next("export WRS_AUTH_TOKEN"))
-        build_a_room_with_speakers(reader, guide)
-
+    reader.export_secrets()
     with reader.follow("examples/backend") as guide:
         reader.stop_wrs()
         (reader.folder / "wrs.toml").write_text(guide.next("[namespaces.room]"))
@@ -146,35 +143,6 @@ def test_the_guide_to_a_backend(stack, binary, project, language):
         else:
             serve_tenants(reader, language, program)
             validate_messages(reader, program, route)
-
-
-def build_a_room_with_speakers(reader, guide):
-    python = lambda text: reader.start("python", guide.next(text))
-    tokens = python("sign_token")
-    eventually(lambda: reader.call("GET", reader.backend_port, "/token?user=ada"), lambda: tokens.lines)
-    (reader.folder / "wrs.mjs").write_bytes(reader.call("GET", reader.port, "/wrs.js").content)
-    script = guide.next("subscribe(").replace(f"{reader.url}/wrs.js", "./wrs.mjs")
-
-    def page(user, port):
-        return reader.start("js", script.replace(f":{reader.port}", f":{port}").replace("user=ada", f"user={user}"))
-
-    line = Line(reader.port)
-    ada, bob = page("ada", reader.port), page("bob", line.port)
-    bob.logged("may-not-send\n")
-    # The first of these messages is from the quick start.
-    for user in (ada, bob):
-        user.logged("(?s)ada: hello\n.*ada: hello\n")
-
-    line.cut()
-    reader.output(python("relay.publish("))
-    line.is_up.set()
-    bob.logged("backend: The talk starts")
-    assert bob.lines.count("ada: hello\n") == 2
-
-    reader.output(python("/revocations"))
-    reader.server.logged(r'forced-close reason="token-revoked".* user="ada"')
-    for program in (tokens, ada, bob):
-        program.stop()
 
 
 def serve_tenants(reader, language, program):

@@ -1,26 +1,19 @@
 """Runs the manual's samples for work queues on the configuration of `wrs init`. Only the port and cursors are replaced."""
 
-import asyncio
 import json
 import os
 import pathlib
 import subprocess
 import sys
-import threading
 import tomllib
 from collections.abc import Iterator
 from contextlib import ExitStack
-from datetime import UTC, datetime, timedelta
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
-import psycopg
 import pytest
-from processes import PATIENCE, ROOT, Process, eventually, reserve_port
-from reader import Reader
+from processes import PATIENCE, ROOT, Process, reserve_port
 from test_docs import examples
-from test_outbox import follow_outbox
-from wrs_client import Relay, RelayError
+from wrs_client import Relay
 
 
 class Project:
@@ -153,146 +146,3 @@ def test_a_schedule_is_set_shown_and_deleted(project: Project) -> None:
     assert project.relay.request("GET", "/schedules/digest:acme")["data"]["data"] == {"tenant": "acme"}
     project.shell(delete)
     assert "digest:acme" not in project.shell("wrs schedules list")
-
-
-class HelpDesk:
-    """A reader who has followed guide-tenants.md, and a mail provider that fails every mail with the subject `bad`."""
-
-    def __init__(self, stack: ExitStack, binary: str, folder: pathlib.Path) -> None:
-        self.stack = stack
-        self.reader = reader = Reader(stack, binary, folder)
-        reader.run(*examples("backend.md", "sh", "Start the server"))
-        with reader.follow("guide-tenants") as guide:
-            reader.add_to_configuration(guide.next("[namespaces.desk]"))
-            self.create_tickets = guide.next("CREATE TABLE tickets")
-        self.relay = stack.enter_context(Relay(reader.url, reader.token))
-        self.sent: list[tuple[str, str]] = []
-        # The provider responds with 429 to one request for each of these values of `Retry-After`.
-        self.refusals: list[str] = []
-        self.functions: dict[str, Any] = {}
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setenv("WRS_AUTH_TOKEN", reader.token)
-            exec((folder / "desk.py").read_text(), self.functions)  # noqa: S102
-
-    def call(self, function: str, *arguments: object) -> None:
-        asyncio.run(self.functions[function](*arguments))
-
-    def start_worker(self) -> Process:
-        sent, refusals = self.sent, self.refusals
-
-        class Provider(BaseHTTPRequestHandler):
-            def do_POST(self) -> None:
-                mail = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-                if refusals:
-                    self.send_response(429)
-                    self.send_header("Retry-After", refusals.pop())
-                elif mail["subject"] == "bad":
-                    self.send_response(500)
-                else:
-                    sent.append((mail["tenant"], mail["subject"]))
-                    self.send_response(200)
-                self.end_headers()
-
-        provider = self.stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Provider))
-        threading.Thread(target=provider.serve_forever).start()
-        self.stack.callback(provider.shutdown)
-        variables = f"PYTHONPATH='{ROOT}/clients/python' MAIL_URL=http://127.0.0.1:{provider.server_port}"
-        return self.reader.terminal(f"{variables} exec '{sys.executable}' worker.py")
-
-    def wait_for_mails(self, count: int) -> None:
-        eventually(lambda: len(self.sent) >= count, lambda: self.sent)
-
-    def waiting_deadlines(self) -> list[Any]:
-        return [task for state in ("delayed", "blocked") for task in self.reader.api("GET", f"/channels/desk:deadlines/tasks?state={state}")]
-
-    def mail_queue(self) -> Any:
-        return self.relay.request("GET", "/channels/desk:mail")["data"]
-
-
-@pytest.fixture
-def desk(stack: ExitStack, each_binary: str, tmp_path: pathlib.Path) -> HelpDesk:
-    return HelpDesk(stack, each_binary, tmp_path)
-
-
-def test_tenants_take_turns_and_failing_mail_blocks_nothing(desk: HelpDesk) -> None:
-    for subject in ["bad"] * 5 + ["news"] * 60:
-        desk.call("add_mail", "acme", subject)
-    desk.call("add_mail", "globex", "reply")
-    worker = desk.start_worker()
-    desk.wait_for_mails(61)
-    assert desk.sent.index(("globex", "reply")) < 30
-    worker.process.terminate()
-    assert worker.process.wait(PATIENCE) == 0, worker.lines
-
-
-def test_a_full_tenant_does_not_affect_the_others(desk: HelpDesk) -> None:
-    desk.call("add_mail", "acme", "first")
-    assert desk.mail_queue()["queue"]["groupSize"] == 10_000
-    desk.reader.run("wrs update desk:mail --queue groupSize=1")
-    with Relay(desk.reader.url, desk.reader.token, retry_for=0) as relay, pytest.raises(RelayError) as refusal:
-        relay.publish("desk:mail", {}, group="acme")
-    assert refusal.value.code == "group-full"
-    desk.call("add_mail", "globex", "first")
-
-
-def test_a_429_of_the_provider_pauses_only_its_tenant(desk: HelpDesk) -> None:
-    desk.refusals.append("600")
-    desk.call("add_mail", "acme", "first")
-    desk.start_worker()
-    eventually(lambda: desk.relay.groups("desk:mail", group="acme")[0].is_paused, desk.mail_queue)
-    for tenant in ("acme", "globex"):
-        desk.call("add_mail", tenant, "second")
-    desk.wait_for_mails(1)
-    queue = desk.mail_queue()
-    assert (desk.sent, queue["delayed"] + queue["blocked"], queue["totals"]["failed"]) == ([("globex", "second")], 2, 0)
-
-
-def test_a_deadline_is_moved_and_cancelled_with_its_transaction(stack: ExitStack, desk: HelpDesk, monkeypatch: pytest.MonkeyPatch) -> None:
-    db, *_ = follow_outbox(stack, desk.reader)
-    db.query(f"SET ROLE shop; {desk.create_tickets} INSERT INTO tickets VALUES ('acme', 1), ('acme', 2), ('acme', 3)")
-    monkeypatch.setenv("DATABASE_URL", desk.reader.run("echo $DATABASE_URL"))
-
-    def set_deadline(ticket: int, when: datetime | None, *, rolls_back: bool = False) -> None:
-        async def request() -> None:
-            async with await desk.functions["connect"]() as connection, connection.transaction():
-                await desk.functions["set_deadline"](connection, "acme", ticket, when)
-                if rolls_back:
-                    raise psycopg.Rollback
-
-        asyncio.run(request())
-        db.wait_until_empty()
-
-    now = datetime.now(UTC).replace(microsecond=0)
-    for days in (1, 90):
-        when = now + timedelta(days=days)
-        for ticket in (1, 2):
-            set_deadline(ticket, when)
-        set_deadline(1, now, rolls_back=True)
-        assert [task["due"] for task in desk.waiting_deadlines()] == [when.timestamp() * 1000] * 2
-    set_deadline(1, None, rolls_back=True)
-    assert len(desk.waiting_deadlines()) == 2
-    set_deadline(1, None)
-    assert [task["group"] for task in desk.waiting_deadlines()] == ["acme:2"]
-    for ticket in (3, 2):
-        set_deadline(ticket, datetime.now(UTC))
-    # The task of this ticket starts before a cancel has arrived.
-    db.query("UPDATE tickets SET due = NULL WHERE id = 3")
-    desk.start_worker()
-    desk.wait_for_mails(1)
-    eventually(lambda: desk.reader.api("GET", "/channels/desk:deadlines")["totals"]["succeeded"] == 2, desk.waiting_deadlines)
-    assert (desk.sent, desk.mail_queue()["totals"]["added"]) == ([("acme", "Ticket 2 is overdue")], 1)
-
-
-def test_a_digest_is_edited_sent_and_stopped(desk: HelpDesk) -> None:
-    desk.call("set_digest", "acme", 8, 30, "Europe/Berlin")
-    desk.call("set_digest", "acme", 9, 15, "Asia/Tokyo")
-    schedule = desk.relay.request("GET", "/schedules/digest:acme")["data"]
-    assert f"{datetime.fromtimestamp(schedule['next'] / 1000, UTC):%H:%M}" == "00:15"
-    desk.call("stop_digest", "acme")
-    assert desk.relay.request("GET", "/schedules")["data"] == []
-    # A real run could take a minute, so add its task as "Handle a run" in schedules.md does.
-    run = {"due": schedule["next"], "data": schedule["data"]}
-    desk.relay.publish(schedule["queue"], run, name="digest:acme", group="schedule:digest:acme")
-    desk.start_worker()
-    desk.wait_for_mails(1)
-    assert desk.sent == [("acme", "Your daily digest")]

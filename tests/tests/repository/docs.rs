@@ -17,19 +17,7 @@ const INDEX_INTRODUCTION: &str = "# Manual
 Every server shows these pages, with a search, at `/readme`. They link to the [specification](spec/README.md) for the exact rules of failures
 and tuning. For the internals, see [Architecture](../ARCHITECTURE.md).
 
-## Your first application
-
-Read these pages in order. They take you from your first message to an application that runs on three nodes.
-
-| Step | Read |
-|---|---|
-| 1. Run a server | [Installation](install.md), [Quick start](quickstart.md) and [Concepts](concepts.md) |
-| 2. Add users | [Users](users.md) and [your backend](backend.md) |
-| 3. Keep a page live | [Views](views.md), and [React](react.md) if you use it |
-| 4. Run jobs | [Work queues](queues.md) and the [packages](packages.md) |
-| 5. Make jobs fair, and set a deadline in a transaction | The [outbox](outbox.md) and [jobs for many tenants](guide-tenants.md) |
-| 6. Test it | [Test with a real server](testing.md) |
-| 7. Move to three nodes | [Guarantees](durability.md), [One node, a cluster or relays?](scaling.md) and [Run in production](production.md) |
+To build your first application, follow the [tutorial](tutorial.md).
 ";
 
 fn root() -> PathBuf {
