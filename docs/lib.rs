@@ -76,7 +76,6 @@ pub static SECTIONS: &[Section] = &[
             page!("quickstart"),
             page!("install", starts_server: true),
             page!("concepts"),
-            page!("tutorial", starts_server: true),
             page!("patterns"),
             page!("channels"),
             page!("users", starts_server: true),
@@ -93,6 +92,7 @@ pub static SECTIONS: &[Section] = &[
         part: Part::Guides,
         title: "Guides",
         pages: &[
+            page!("tutorial", starts_server: true),
             page!("guide-chat", starts_server: true),
             page!("guide-stream", starts_server: true),
             page!("django", starts_server: true),

@@ -18,7 +18,7 @@ TESTS = [path for pattern in ("browser/*.mjs", "interop/test_*.py") for path in 
 
 def test_every_guide_with_code_is_followed() -> None:
     followed = {page for path in TESTS for page in re.findall(r"""reader\.follow\(['"]([\w/-]+)['"]""", path.read_text())}
-    assert followed == {page for page in ["tutorial", *GUIDES, *EXAMPLES] if code_blocks(page)}
+    assert followed == {page for page in GUIDES + EXAMPLES if code_blocks(page)}
 
 
 def test_every_command_of_the_examples_is_that_of_their_readme() -> None:
