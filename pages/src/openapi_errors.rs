@@ -20,7 +20,6 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Unauthorized", &["401 A token is missing or invalid."]),
     ("NoApiToken", &["403 The server has no API token. Set `WRS_AUTH=true` and `WRS_AUTH_TOKEN`."]),
     ("ForeignOrigin", &["403 The `Origin` is not allowed."]),
-    ("NotOwner", &["403 The token is neither the channel's own token nor the API token."]),
     ("NoChannel", &["404 The channel does not exist.", "no-channel"]),
     ("NoHook", &["404 The webhook does not exist, or `WRS_HOOKS` is not enabled."]),
     ("NoOutbox", &["404 This node has no outbox."]),

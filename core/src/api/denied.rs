@@ -146,6 +146,7 @@ impl From<Denied> for Problem {
             }
             Denied::CannotManage => {
                 Problem::forbidden("This operation requires the channel's own token, not a scoped token.")
+                    .coded(ErrorCode::MayNotManage)
             }
             Denied::NoNamedChannel => absent_name(
                 "Channel not found. It has not been used yet, or it was deleted or has expired.",
@@ -222,7 +223,7 @@ impl From<Denied> for Problem {
             .coded(ErrorCode::MayNotReceive),
             Denied::UserCannotManage => {
                 Problem::forbidden("This operation requires the API token or the channel's own token, not a JWT.")
-                    .because(Reason::ApiToken)
+                    .coded(ErrorCode::MayNotManage)
             }
         }
     }

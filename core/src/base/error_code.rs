@@ -69,6 +69,8 @@ error_codes! {
             "Neither the token, a rule nor your backend grants the [right](users.md#rights) to receive.";
         MayNotSend = "may-not-send", [403],
             "Neither the token, a rule nor your backend grants the [right](users.md#rights) to publish.";
+        MayNotManage = "may-not-manage", [403],
+            "The operation needs the API token or the channel's own token, not a JWT or a scoped token.";
         OtherUser = "other-user", [403],
             "The request acts as another user without the API token, or a connection's new token belongs to another \
              user.";

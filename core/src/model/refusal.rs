@@ -26,7 +26,7 @@ impl SizeLimit {
 pub(crate) enum PublishError {
     /// The pattern requires a request or a reply, and the message is neither.
     Malformed(Malformed),
-    /// No client is available to receive the request.
+    /// No client is available to receive the message.
     NoRecipient,
     /// The reply's recipient has disconnected or is not on this channel.
     OriginGone,
@@ -104,7 +104,7 @@ impl PublishError {
         match self {
             PublishError::Malformed(malformed) => malformed.reason(),
             PublishError::NoRecipient => {
-                "no other client is connected to receive the request; retry when a worker is connected"
+                "no other client is connected to receive the message; retry when a worker is connected"
             }
             PublishError::OriginGone => "the client named in \"origin\" has disconnected or is not on this channel",
             PublishError::MayNotSend => {

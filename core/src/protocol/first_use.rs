@@ -48,7 +48,8 @@ impl From<CreateError> for Problem {
             CreateError::TooNew => needs_upgrade(),
             CreateError::EscapesDisabled => Denied::EscapesDisabled.into(),
             CreateError::NeedsDataDir => {
-                let detail = "Durable channels and work queues need a data directory. Set WRS_DATA_DIR on every node.";
+                let detail = "Durable channels and work queues need a data directory. Run \"wrs init\" and start the \
+                              server with --config wrs.toml, or set WRS_DATA_DIR on every node.";
                 Problem::new(::http::StatusCode::CONFLICT, detail).coded(ErrorCode::NeedsDataDir)
             }
             CreateError::Unavailable => unavailable("The cluster did not confirm the channel's creation. Retry later."),
