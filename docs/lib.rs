@@ -49,6 +49,8 @@ pub struct Section {
 pub struct Page {
     /// The file name in lower case, without `.md`. It starts with `spec/` for a page of the [`SPECIFICATION`].
     pub name: &'static str,
+    /// The file's path from the root of the repository.
+    pub path: &'static str,
     /// The contents. The first line is the title, as a level-one heading.
     pub markdown: &'static str,
     /// Whether the examples start a server of their own. If not, they should address the server that shows the page.
@@ -60,10 +62,15 @@ macro_rules! page {
         page!($name, starts_server: false)
     };
     ($name:literal, starts_server: $starts_server:literal) => {
-        Page { name: $name, markdown: include_str!(concat!($name, ".md")), starts_server: $starts_server }
+        Page {
+            name: $name,
+            path: concat!("docs/", $name, ".md"),
+            markdown: include_str!(concat!($name, ".md")),
+            starts_server: $starts_server,
+        }
     };
     ($name:literal, at_root: $file:literal) => {
-        Page { name: $name, markdown: include_str!(concat!(env!("ROOT_PAGES"), $file)), starts_server: true }
+        Page { name: $name, path: $file, markdown: include_str!(concat!(env!("ROOT_PAGES"), $file)), starts_server: true }
     };
 }
 

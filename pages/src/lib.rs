@@ -17,7 +17,6 @@ mod openapi;
 mod openapi_errors;
 mod patterns;
 mod screenshots;
-mod tables;
 
 use std::sync::Arc;
 

@@ -7,7 +7,7 @@ use pulldown_cmark::{CowStr, Event, Tag, TagEnd};
 use wrs_manual::{Page, Part, SECTIONS, SPECIFICATION, Section};
 
 use super::guide::{self, Guide};
-use super::{escape, screenshots, tables};
+use super::{escape, screenshots};
 
 /// The address that the examples are written for.
 const EXAMPLE_HTTP: &str = "http://127.0.0.1:8080";
@@ -66,22 +66,21 @@ fn link_to(page: &Page) -> String {
 }
 
 fn render_page(page: &Page, http: &str, ws: &str) -> Guide {
-    let markdown = page.markdown.to_owned() + &tables::generate(page.name);
+    let markdown = page.markdown.to_owned() + &command_help(page);
     let mut events = guide::parse(&markdown);
     let contents = guide::anchor_headings(&mut events, &format!("{}/", page.name));
     let mut rendered = Vec::with_capacity(events.len());
-    let mut is_link_dropped = false;
     let mut events = events.into_iter();
     while let Some(mut event) = events.next() {
         match &mut event {
             Event::Start(Tag::Link { dest_url, .. }) => match served_target(page, dest_url) {
-                Some(target) => *dest_url = CowStr::from(target),
-                None => {
-                    is_link_dropped = true;
+                Target::Link(target) => *dest_url = CowStr::from(target),
+                Target::Elsewhere(location) => {
+                    let text = events.by_ref().take_while(|event| *event != Event::End(TagEnd::Link));
+                    rendered.extend(with_location(text.collect(), &location));
                     continue;
                 }
             },
-            Event::End(TagEnd::Link) if std::mem::take(&mut is_link_dropped) => continue,
             Event::Start(Tag::Image { dest_url, .. }) => event = image(dest_url, &mut events),
             Event::Text(text) | Event::Code(text) if !page.starts_server => {
                 *text = text.replace(EXAMPLE_HTTP, http).replace(EXAMPLE_WS, ws).into();
@@ -110,32 +109,68 @@ fn image<'a>(file: &str, events: &mut impl Iterator<Item = Event<'a>>) -> Event<
     }
 }
 
-/// Translates a link within the repository into a link within the served manual. Links to other sites stay. Returns `None` for a file that
-/// the server does not have, such as source code. The link is then shown as plain text.
-fn served_target(from: &Page, target: &str) -> Option<String> {
-    if let Some(path) = target.strip_prefix(EXAMPLE_HTTP) {
-        return Some(format!(".{path}"));
-    }
-    if target.starts_with("https://") {
-        return Some(target.to_owned());
-    }
-    if let Some(path) = screenshots::path(target) {
-        return Some(path);
-    }
-    let (file, heading) = target.split_once('#').unwrap_or((target, ""));
-    let page = if file.is_empty() { from } else { linked_page(from, file)? };
-    Some(if heading.is_empty() { format!("#{}", page.name) } else { format!("#{}/{heading}", page.name) })
+/// What the target of a link in the Markdown is in the served manual.
+enum Target {
+    Link(String),
+    /// The path of a file that only the repository has, or an address on the reader's machine. It is shown as text.
+    Elsewhere(String),
 }
 
-/// Finds the page at a path that is relative to the page `from`.
-fn linked_page(from: &Page, file: &str) -> Option<&'static Page> {
-    let path = match from.name.rsplit_once('/') {
-        Some((folder, _)) if !file.starts_with("../") => format!("{folder}/{file}"),
-        // Some pages are at the root of the repository, where names are in capitals.
-        _ => file.trim_start_matches("../").trim_start_matches("docs/").to_ascii_lowercase(),
-    };
-    let name = path.strip_suffix(".md")?;
-    listed_pages().chain(SPECIFICATION).find(|page| page.name == name)
+fn served_target(from: &Page, target: &str) -> Target {
+    if let Some(path) = target.strip_prefix(EXAMPLE_HTTP) {
+        return Target::Link(format!(".{path}"));
+    }
+    if target.starts_with("https://") {
+        return Target::Link(target.to_owned());
+    }
+    if target.contains(':') {
+        return Target::Elsewhere(target.to_owned());
+    }
+    if let Some(path) = screenshots::path(target) {
+        return Target::Link(path);
+    }
+    let (file, fragment) = target.split_at(target.find('#').unwrap_or(target.len()));
+    let path = if file.is_empty() { from.path.to_owned() } else { resolve(from.path, file) };
+    match listed_pages().chain(SPECIFICATION).find(|page| page.path == path) {
+        Some(page) => Target::Link(format!("#{}{}", page.name, fragment.replace('#', "/"))),
+        None => Target::Elsewhere(path + fragment),
+    }
+}
+
+/// Returns the path from the root of the repository of a `file` that is relative to the file `from`.
+fn resolve(from: &str, file: &str) -> String {
+    let mut segments: Vec<&str> = from.split('/').collect();
+    segments.pop();
+    for segment in file.split('/') {
+        match segment {
+            ".." => drop(segments.pop()),
+            "." | "" => {}
+            name => segments.push(name),
+        }
+    }
+    segments.join("/")
+}
+
+/// Replaces a link by its `text`, followed by its `location` in parentheses. A text that only names the location is replaced by it.
+fn with_location<'a>(mut text: Vec<Event<'a>>, location: &str) -> Vec<Event<'a>> {
+    let code = format!("<code>{}</code>", escape(location));
+    let file = location.split('#').next().unwrap_or_default();
+    if matches!(text.as_slice(), [Event::Text(name) | Event::Code(name)] if name.trim_end_matches('/') == file.trim_end_matches('/'))
+    {
+        return vec![Event::InlineHtml(code.into())];
+    }
+    let place = if location.contains(':') { "" } else { " in the repository" };
+    text.push(Event::InlineHtml(format!(" <span class=\"location\">({code}{place})</span>").into()));
+    text
+}
+
+/// Returns the help of every command for the page that shows it, and nothing for the other pages.
+fn command_help(page: &Page) -> String {
+    if page.name != "command-options" {
+        return String::new();
+    }
+    let sections = wrs_client::help_texts().map(|(name, help)| format!("\n## wrs {name}\n\n```text\n{help}\n```\n"));
+    sections.collect::<Vec<_>>().concat()
 }
 
 #[cfg(test)]
@@ -147,30 +182,19 @@ mod tests {
     }
 
     #[test]
-    fn links_to_the_server_are_relative_and_links_to_the_repository_are_text() {
+    fn links_to_the_server_are_relative_and_links_to_the_repository_name_a_path() {
         let text = render("https://relay.example", "wss://relay.example").text;
-        assert!(page(&text, "quickstart").contains("<a href=\"./docs\">API reference</a>"));
-        assert!(page(&text, "guide-migrate").contains("<a href=\"https://docs.bullmq.io/\">BullMQ</a>"));
-        assert!(page(&text, "deployment").contains("<p>compose.yml runs"));
+        assert!(page(&text, "errors").contains("<a href=\"./docs\">API reference</a>"));
+        assert!(page(&text, "deployment").contains("<code>compose.yml</code>"));
+        assert!(!text.contains("compose.yml <span"), "a text that is the path is not repeated");
         assert_eq!(text.matches("<a ").count(), text.matches("</a>").count());
     }
 
     #[test]
-    fn pages_end_with_what_the_program_can_print() {
+    fn the_options_of_commands_are_their_help_texts() {
         let text = render("https://relay.example", "wss://relay.example").text;
-        for (name, expected) in [
-            (
-                "settings",
-                "<td><code>WRS_MAX_CHANNELS</code><td><code>--max-channels</code> COUNT<td>1000000<td>Maximum",
-            ),
-            ("errors", "<td>429 or 503 <code>too-many-channels</code><td>The user has reached"),
-            ("errors", "<a href=\"#expiry/at-the-limit\">is full</a>"),
-            ("metrics", "<td><code>wrs_connections_accepted_total</code><td>Sockets accepted."),
-            ("metrics", "<code>wrs_queue_tasks</code>"),
-            ("command-options", "<h2 id=\"command-options/wrs-tasks\">"),
-            ("command-options", "--state STATE"),
-        ] {
-            assert!(page(&text, name).contains(expected), "{name} lacks {expected}");
+        for expected in ["<h2 id=\"command-options/wrs-tasks\">", "--state STATE"] {
+            assert!(page(&text, "command-options").contains(expected), "{expected}");
         }
     }
 

@@ -43,7 +43,7 @@ pub fn settings() -> impl Iterator<Item = Setting> {
 }
 
 /// The old spellings of variables and flags that are still accepted, each with its current one.
-pub fn aliases() -> Vec<(String, String)> {
+pub(super) fn aliases() -> Vec<(String, String)> {
     let variables = rows().flat_map(|row| row.aliases.iter().map(move |alias| (*alias, row.name)));
     let with_flag =
         |(alias, name): (&str, &str)| [(alias.to_owned(), name.to_owned()), (derived_flag(alias), derived_flag(name))];

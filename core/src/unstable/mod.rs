@@ -147,7 +147,6 @@ pub mod settings {
         namespace_warnings, namespaces_json, preview_schedules, reload, test_settings_toml,
     };
     pub use crate::settings::help::settings_help;
-    pub use crate::settings::listing::aliases;
     pub use crate::settings::{
         FIRST_MESSAGE, OPEN_FILES_FOR_OVERFLOW, PROTOCOL, PROTOCOL_MIN, ReservedFiles, VERSION,
         clients_max_by_open_files, help_of, settings,

@@ -20,7 +20,7 @@ and tuning. For the internals, see [Architecture](../ARCHITECTURE.md).
 To build your first application, follow the [tutorial](tutorial.md).
 ";
 
-fn root() -> PathBuf {
+pub(super) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").to_owned()
 }
 
@@ -47,7 +47,7 @@ fn index_page() -> String {
     index
 }
 
-fn assert_up_to_date(name: &str, expected: &str) {
+pub(super) fn assert_up_to_date(name: &str, expected: &str) {
     let path = root().join(name);
     if std::env::var_os("WRS_REWRITE").is_some() {
         std::fs::write(&path, expected).unwrap();

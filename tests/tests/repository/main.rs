@@ -3,6 +3,7 @@
 mod circles;
 mod docs;
 mod layers;
+mod lists;
 mod manual;
 mod openapi;
 mod options;

@@ -100,6 +100,28 @@ fn every_link_has_exactly_one_target() {
 }
 
 #[test]
+fn every_link_to_a_file_that_is_not_served_names_its_path() {
+    let (html, root) = (served(web::Page::Readme), crate::docs::root().canonicalize().unwrap());
+    let mut paths = 0;
+    for page in pages() {
+        let section = html.split_once(&format!("class=\"page\" id=\"{}\"", page.name)).unwrap().1;
+        let section = section.split_once("</section>").unwrap().0;
+        for target in page.markdown.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
+            let (file, fragment) = target.split_at(target.find('#').unwrap_or(target.len()));
+            // `links_between_pages_resolve` reports a file that does not exist.
+            let Ok(file) = root.join(page.path).with_file_name(file).canonicalize() else { continue };
+            let path = file.strip_prefix(&root).unwrap().to_str().unwrap().replace('\\', "/");
+            let is_served = pages().any(|other| other.path == path) || file.extension().is_some_and(|end| end == "png");
+            if !is_served && !target.starts_with('#') {
+                assert!(section.contains(&format!("<code>{path}{fragment}</code>")), "{}: {target}", page.path);
+                paths += 1;
+            }
+        }
+    }
+    assert!(paths > 10, "{paths}");
+}
+
+#[test]
 fn every_pattern_is_documented() {
     for name in Pattern::ALL.map(Pattern::as_str) {
         assert!(page("patterns").lines().any(|line| line == format!("## {name}")), "{name}");
