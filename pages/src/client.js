@@ -197,7 +197,16 @@ function showState(state) {
   place('channel-tasks').lastElementChild.textContent = ['ready', 'delayed', 'leased', 'dead'].map((name) => `${state[name] ?? '–'} ${name}`).join(', ');
   const limit = state.clientLimit >= 0 ? ` of ${state.clientLimit}` : '';
   place('channel-clients').textContent = `${state.clients}${limit}`;
-  place('channel-countdown').textContent = span(state.countdown);
+  showExpiry(state.countdown < 0 ? 'Expires' : 'Expires in', span(state.countdown));
+}
+
+/**
+ * @param {string} label
+ * @param {string} value
+ */
+function showExpiry(label, value) {
+  place('channel-countdown').previousElementSibling.textContent = label;
+  place('channel-countdown').textContent = value;
 }
 
 function showGone() {
@@ -205,12 +214,12 @@ function showGone() {
   isPolling = false;
   forgetChannel(channel.id);
   // The server closes the clients that listen.
-  for (const card of cards.filter(({ way, listens }) => way !== 'socket' && !listens)) card.disconnect('the channel was deleted');
+  for (const card of cards.filter(({ way, listens }) => way !== 'socket' && !listens)) card.disconnect('the channel no longer exists');
   showPresence(undefined);
   place('channel').classList.add('gone');
   place('delete').disabled = true;
   place('channel-clients').textContent = '0';
-  place('channel-countdown').textContent = 'deleted';
+  showExpiry('Status', 'no longer exists');
 }
 
 async function ask() {

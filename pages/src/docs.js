@@ -24,10 +24,16 @@ async function fetchFinite(url, request) {
 }
 
 // Adapts the document to Swagger UI, which would list the parameters of a path, such as the required `id`, after all optional ones.
+// It also drops the tokens in the query, because this page can always send a header, and URLs end up in logs.
 function adapt(document) {
+  const schemes = document.components.securitySchemes;
+  for (const [name, scheme] of Object.entries(schemes)) if (scheme.in === 'query') delete schemes[name];
+  const isOffered = (requirement) => Object.keys(requirement).every((name) => name in schemes);
+  document.security = document.security.filter(isOffered);
   for (const item of Object.values(document.paths)) {
     for (const [method, operation] of Object.entries(item).filter(([, value]) => value.responses)) {
       operation.parameters = [...item.parameters ?? [], ...operation.parameters ?? []];
+      if (operation.security) operation.security = operation.security.filter(isOffered);
       if (method === 'get' && STREAM_TYPES.some((type) => operation.responses[200]?.content?.[type])) {
         operation.description = `${operation.description ?? ''}\n\nOn this page, *Execute* listens for ${STREAM_SECONDS} seconds, and then shows what has arrived.`;
       }
@@ -35,6 +41,14 @@ function adapt(document) {
     delete item.parameters;
   }
   return document;
+}
+
+// Each field of the dialog takes the focus when it appears, so the last one would keep it.
+function withFirstFieldFocused(Dialog, { React }) {
+  return (props) => {
+    React.useEffect(() => { document.querySelector('.modal-ux input')?.focus(); }, []);
+    return React.createElement(Dialog, props);
+  };
 }
 
 const script = document.createElement('script');
@@ -52,7 +66,10 @@ script.onload = () => {
     displayRequestDuration: true,
     tryItOutEnabled: true,
     presets: [window.SwaggerUIBundle.presets.apis],
-    plugins: [() => ({ statePlugins: { spec: { wrapActions: { updateJsonSpec: (update) => (json) => update(adapt(json)) } } } })],
+    plugins: [() => ({
+      statePlugins: { spec: { wrapActions: { updateJsonSpec: (update) => (json) => update(adapt(json)) } } },
+      wrapComponents: { authorizationPopup: withFirstFieldFocused },
+    })],
     requestInterceptor: (request) => Object.assign(request, { userFetch: fetchFinite }),
     onComplete: () => { if (token) ui.preauthorizeApiKey('apiToken', token); },
   });

@@ -32,8 +32,10 @@ for (const image of prose.querySelectorAll('.page img')) {
   image.closest('a')?.setAttribute('href', image.src);
 }
 
-// Let long paths and variable names in tables wrap between their parts.
-for (const code of prose.querySelectorAll('td code')) {
+// Let paths and variable names in tables wrap between their parts. On a wide screen, a short name in the first column stays whole.
+const SHORT_CODE_MAX = 32;
+for (const code of prose.querySelectorAll('td code, .location code')) {
+  code.classList.toggle('short', code.textContent.length <= SHORT_CODE_MAX);
   code.replaceChildren(...code.textContent.split(/(?=[/&])|(?<=_)/).flatMap((part) => [document.createElement('wbr'), part]).slice(1));
 }
 
@@ -42,6 +44,13 @@ for (const table of prose.querySelectorAll('table')) {
   const labels = [...table.querySelectorAll('th')].map((cell) => cell.textContent);
   table.classList.toggle('stacked', labels.length > 2);
   for (const cell of table.querySelectorAll('td')) cell.dataset.label = labels[cell.cellIndex];
+}
+
+// The search links to rows, which are named after their first code, such as a setting, or else after their first cell.
+for (const row of prose.querySelectorAll('.page tbody tr')) {
+  const name = (row.cells[0].querySelector('code') ?? row.cells[0]).textContent.match(/\w+/g)?.join('-');
+  const id = `${row.closest('.page').id}/row/${name}`;
+  if (name && !document.getElementById(id)) row.id = id;
 }
 
 for (const heading of prose.querySelectorAll('h1[id], h2[id], h3[id], h4[id]')) {
@@ -119,8 +128,11 @@ function showPage() {
     const { offsetTop, offsetHeight } = links.get(current.id).parentElement;
     menu.scrollTop = Math.min(offsetTop, Math.max(menu.scrollTop, offsetTop + offsetHeight + 48 - menu.clientHeight));
   }
+  const isRow = Boolean(target?.matches('tr'));
+  prose.querySelector('.marked')?.classList.remove('marked');
+  if (isRow) target.classList.add('marked');
   if (history.state || !target || target === current) scrollTo(0, history.state?.scrollY ?? 0);
-  else target.scrollIntoView();
+  else target.scrollIntoView({ block: isRow ? 'center' : 'start' });
 }
 
 // The browser would restore the reading position while its page is still hidden, so each history entry stores its own.

@@ -1,7 +1,7 @@
 // Full-text search of the manual. It ranks sections with BM25 (Robertson and Zaragoza, "The Probabilistic Relevance Framework"), so a rare
 // word counts more than a common one, and a section need not have every word of a question. A section's text, its heading, its page's title
 // and the texts of the links to it are scored separately, and the sum is weighted by the part of the manual. The specification's
-// sections always follow those of the manual, whatever their score.
+// sections always follow those of the manual, whatever their score. The name of an error code, a setting or a metric finds its row first.
 
 const PART_WEIGHTS = { Learn: 1.3, Guides: 1, Reference: 1, Specification: 1 };
 const HEADING_WEIGHT = 2.6;
@@ -42,6 +42,17 @@ const WEAK_WORDS = new Set(`able allow difference enable find get give go happen
 const IRREGULAR_STEMS = new Map(Object.entries({
   https: 'https', cors: 'cors', nats: 'nats', news: 'news', sent: 'send', kept: 'keep', lost: 'los', left: 'leav', built: 'build', written: 'writ',
 }));
+// Spellings that count as one word, in the manual and in a query. Otherwise "log in" would be a search for logs.
+const SPELLINGS = [[/\b(log|sign)(s|g?ed|g?ing)?[ -]?in\b/g, 'login'], [/\b(log|sign)(s|g?ed|g?ing)?[ -]?out\b/g, 'logout'], [/\blicence/g, 'license']];
+// What a query may call something that the manual has another term for.
+const SYNONYMS = [
+  [/\b(urgent|important)( (job|task)s?)?\b|\b(jump|skip)\w* the (queue|line)\b/g, 'priority'],
+  [/\b(golang|csharp|dotnet)\b/g, 'clients in other languages'],
+  [/\bk8s\b/g, 'kubernetes'],
+  [/\bpostgres\b/g, 'postgresql'],
+];
+// The first column of these tables has the names that people paste from an error message or a configuration.
+const NAMED_ROWS = ':is(#errors, #settings, #metrics) tr[id]';
 
 /**
  * @typedef {object} SearchEntry
@@ -57,6 +68,7 @@ const IRREGULAR_STEMS = new Map(Object.entries({
  * @typedef {object} SearchPassage A paragraph, a list item, a table row or a code sample.
  * @property {SearchWord[]} words
  * @property {number} weight
+ * @property {Element} [element]
  */
 /**
  * @typedef {object} SearchSection
@@ -68,6 +80,12 @@ const IRREGULAR_STEMS = new Map(Object.entries({
  * @property {SearchWord[]} headingWords Those of the title for an introduction.
  * @property {SearchWord[]} linkWords Those of all links that lead to it.
  * @property {SearchPassage[]} passages
+ */
+/**
+ * @typedef {object} SearchResult
+ * @property {SearchSection} section
+ * @property {Element} [row] The table row to show instead of the section's start.
+ * @property {string} [name] The name in that row that was searched for.
  */
 /**
  * @typedef {object} SearchTerm A word of the query.
@@ -87,10 +105,18 @@ function stemOf(word) {
 
 /**
  * @param {string} text
+ * @param {[RegExp, string][]} replacements
+ */
+function replaceAll(text, replacements) {
+  return replacements.reduce((result, [pattern, word]) => result.replace(pattern, word), text.toLowerCase());
+}
+
+/**
+ * @param {string} text
  * @returns {SearchWord[]}
  */
 function wordsOf(text) {
-  const words = text.toLowerCase().match(/[a-z]+|\d+/g) ?? [];
+  const words = replaceAll(text, SPELLINGS).match(/[a-z]+|\d+/g) ?? [];
   return words.filter((word) => !STOP_WORDS.has(word)).map((word) => ({ text: word, stem: stemOf(word) }));
 }
 
@@ -103,7 +129,7 @@ function passagesOf(element) {
   const parts = [...element.querySelectorAll('tr, li, :scope > pre')];
   return (parts.length > 0 ? parts : [element]).map((part) => {
     const text = part.matches('tr') ? [...part.children].map((cell) => cell.textContent).join(' ') : part.textContent;
-    return { words: wordsOf(text), weight: part.matches('pre') ? CODE_WEIGHT : 1 };
+    return { words: wordsOf(text), weight: part.matches('pre') ? CODE_WEIGHT : 1, element: part };
   });
 }
 
@@ -235,9 +261,53 @@ function rankSections(query, sections) {
   return [...inManual.slice(0, RESULTS_MAX), ...inSpecification.slice(0, SPECIFICATION_RESULTS_MAX)];
 }
 
-/** @param {SearchSection} section */
-function resultLink({ id, part, title, heading }) {
-  const link = Object.assign(document.createElement('a'), { href: `#${id}`, textContent: heading || title });
+/**
+ * Finds the row that has the whole query, unless the section's heading or an earlier passage says why it was found.
+ * @param {SearchWord[]} query
+ * @param {SearchSection} section
+ */
+function matchingRow(query, { headingWords, passages }) {
+  const isAmong = (words) => (wanted) => words.some((word) => matchWord(wanted, word) > 0);
+  if (query.some(isAmong(headingWords))) return undefined;
+  const element = passages.find(({ words }) => query.every(isAmong(words)))?.element;
+  return element?.matches('tr[id]') ? element : undefined;
+}
+
+/**
+ * Finds the rows of the error code, setting or metric with this name. A setting has a variable, flags, and keys like its flags.
+ * @param {string} text
+ * @param {SearchSection[]} sections
+ * @returns {SearchResult[]}
+ */
+function namedRows(text, sections) {
+  const keyOf = (name) => name.toLowerCase().replace(/^[\s"'`-]+|[\s"'`]+$/g, '');
+  return [...document.querySelectorAll(NAMED_ROWS)].flatMap((row) => {
+    // A word in capitals without an underscore stands for a flag's value.
+    const names = [...row.cells[0].querySelectorAll('code')].flatMap((code) => code.textContent.split(/[ ,]+/)).filter((name) => /[a-z_]/.test(name));
+    const name = names.find((one) => keyOf(one) === keyOf(text));
+    return name ? [{ section: sections.find(({ passages }) => passages.some(({ element }) => element === row)), row, name }] : [];
+  });
+}
+
+/**
+ * @param {string} text
+ * @param {SearchSection[]} sections
+ * @returns {SearchResult[]}
+ */
+function search(text, sections) {
+  const query = wordsOf(replaceAll(text, SYNONYMS));
+  const named = namedRows(text, sections);
+  const ranked = rankSections(query, sections)
+    .filter((section) => !named.some((result) => result.section === section))
+    .map((section) => ({ section, row: matchingRow(query, section) }));
+  // A setting's key can be a word with a page of its own, such as "schedules". Its row is then second.
+  const isTopic = named[0]?.row.closest('#settings') && sections.some(({ id }) => stemOf(id) === stemOf(text.trim().toLowerCase()));
+  return ranked.toSpliced(isTopic ? 1 : 0, 0, ...named);
+}
+
+/** @param {SearchResult} result */
+function resultLink({ section: { id, part, title, heading }, row, name }) {
+  const link = Object.assign(document.createElement('a'), { href: `#${row?.id ?? id}`, textContent: name ?? (heading || title) });
   link.append(' ', Object.assign(document.createElement('small'), { textContent: heading ? `${part} › ${title}` : part }));
   return link;
 }
@@ -250,11 +320,10 @@ function enableSearch(entries) {
   input.hidden = false;
   input.addEventListener('input', () => {
     sections ??= buildIndex(entries);
-    const query = wordsOf(input.value);
-    results.hidden = query.length === 0;
+    results.hidden = wordsOf(input.value).length === 0;
     outline.hidden = !results.hidden;
     if (results.hidden) return;
-    const found = rankSections(query, sections).map(resultLink);
+    const found = search(input.value, sections).map(resultLink);
     results.replaceChildren(...(found.length > 0 ? found : ['No results']).map((content) => {
       const item = document.createElement('li');
       item.append(content);

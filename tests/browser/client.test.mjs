@@ -5,6 +5,7 @@ import { after, before, describe, test } from 'node:test';
 import { eventually, noSidewaysScroll, startBrowser, visit, withoutChromium } from './browser.mjs';
 import { startNode } from './node_of_wrs.mjs';
 import { SETUP } from './setups.mjs';
+import { PATIENCE_MS } from './users.mjs';
 
 const card = (page, letter) => page.getByRole('article', { name: `Client ${letter}`, exact: true });
 const words = (page, letter, way = 'in') => card(page, letter).locator(`.log .${way} .words`);
@@ -182,6 +183,30 @@ describe('test client', { skip: withoutChromium }, () => {
     await eventually(() => counts(page), ['0', '10', '10', '10']);
     const widths = await page.locator('#spread .fill').evaluateAll((bars) => bars.map((bar) => bar.style.width));
     assert.deepEqual(widths, ['0%', '100%', '100%', '100%']);
+    await page.getByRole('button', { name: 'Disconnect all' }).click();
+    await eventually(() => page.textContent('#channel-clients'), '0', PATIENCE_MS);
+    await card(page, 'A').getByRole('button', { name: 'Connect', exact: true }).click();
+    await send(page, 'A', 'a job');
+    await card(page, 'A').getByText('no other client is connected to receive the message').waitFor();
+    await leave();
+  });
+
+  test('a channel that never expires, or has expired, has no countdown', async () => {
+    const { page, leave } = await visit(browser, node.origin, '/client', { allowed: /WebSocket connection|status of (404|426)/ });
+    const expiry = () => page.locator('div:has(> #channel-countdown) > *').allTextContents();
+    await page.fill('#timeout', '-1');
+    await create(page, 'echo', 1);
+    assert.deepEqual(await expiry(), ['Expires', 'never']);
+    await page.fill('#timeout', '1s');
+    await page.getByRole('button', { name: 'Create channel' }).click();
+    await eventually(expiry, ['Status', 'no longer exists'], PATIENCE_MS);
+    await leave();
+  });
+
+  test('without a data directory, a work queue is refused with the way to one', async () => {
+    const { page, leave } = await visit(browser, node.origin, '/client', { allowed: /status of 409/ });
+    await create(page, 'work-queue', 0);
+    await page.locator('#notice', { hasText: 'Run "wrs init"' }).waitFor();
     await leave();
   });
 

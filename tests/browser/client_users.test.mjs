@@ -1,12 +1,14 @@
-// The test client at /client with named channels, users, the console's sign-in and work queues.
+// The test client at /client and the API reference at /docs, with named channels, users, the console's sign-in and work queues.
 
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
+import { Relay } from '../../clients/js/backend/index.js';
 import { eventually as within, noSidewaysScroll, startBrowser, visit, withoutChromium } from './browser.mjs';
 import { startNode } from './node_of_wrs.mjs';
+import { snippets } from './snippets.mjs';
 import { PATIENCE_MS, SETTINGS, call, manage, sign } from './users.mjs';
 
 const API_TOKEN = SETTINGS.WRS_AUTH_TOKEN;
@@ -174,7 +176,7 @@ describe('test client with users', { skip: withoutChromium }, () => {
     await connected(page, 1);
     assert.equal(await page.textContent('#channel-token'), 'anonymously');
     await manage(node, 'DELETE', '/channels/news:top');
-    await eventually(() => page.textContent('#channel-countdown'), 'deleted');
+    await eventually(() => page.textContent('#channel-countdown'), 'no longer exists');
     await card(page, 'A').getByRole('button', { name: 'Connect', exact: true }).click();
     await eventually(() => page.textContent('#channel-clients'), '1');
     await call(node, 'POST', '/channels/news:top/messages', 'again');
@@ -223,6 +225,46 @@ describe('test client with users', { skip: withoutChromium }, () => {
     await task(2).getByRole('button', { name: 'Ack', exact: true }).click();
     await counts('0 ready, 0 delayed, 0 leased, 0 dead');
     assert.deepEqual(await words(page, 'B'), ['send mail', 'send mail']);
+    await leave();
+  });
+
+  test('the API reference sends a pasted token in a header, and lists the code of its refusal', async () => {
+    await manage(node, 'POST', '/channels/tasks:reference/messages', 'a task');
+    const { page, asked, leave } = await visit(browser, node.origin, '/docs#/queues/listGroups');
+    const operation = page.locator('#operations-queues-listGroups');
+    page.setDefaultTimeout(PATIENCE_MS);
+    await operation.locator('tr[data-param-name=id] input').fill('tasks:reference');
+    await page.locator('.auth-wrapper .authorize').click();
+    await eventually(() => page.locator('.auth-container:focus-within h4 code').allTextContents(), ['apiToken']);
+    assert.doesNotMatch(await page.textContent('.modal-ux'), /Query/);
+    await page.keyboard.insertText(API_TOKEN);
+    await page.keyboard.press('Enter');
+    await page.locator('.modal-ux h6', { hasText: 'Authorized' }).waitFor();
+    await page.locator('.close-modal').click();
+    await operation.locator('.execute').click();
+    await eventually(() => operation.locator('.live-responses-table .response .response-col_status').allTextContents(), ['200']);
+    assert.deepEqual(asked.filter((url) => url.includes(API_TOKEN)), []);
+
+    const asUser = { Authorization: `Bearer ${sign('ada', { wrs: { receive: ['tasks:*'] } })}` };
+    const refusal = await (await call(node, 'GET', '/channels/tasks:reference/groups', undefined, asUser)).json();
+    assert.deepEqual([refusal.status, refusal.code], [403, 'may-not-manage']);
+    const documented = await operation.locator('tr[data-code="403"]').textContent();
+    assert.ok(documented.includes('may-not-manage') && !documented.includes('may-not-receive'), documented);
+    await leave();
+  });
+
+  test('the sample behind the home page\'s link to notifications works as printed', async () => {
+    const [backend, inPage] = snippets('docs/examples.md', 'Notify many users').map(({ text }) => text);
+    const AsyncFunction = (async () => {}).constructor;
+    await new AsyncFunction('relay', backend)(new Relay(node.origin, API_TOKEN));
+    const { page, leave } = await visit(browser, node.origin, '/readme#examples/notify-many-users');
+    const logged = [];
+    page.on('console', (message) => logged.push(message.text()));
+    await page.evaluate(`import('${node.origin}/wrs.js').then(({ connect }) => {
+      const relay = connect('${node.origin}', { token: '${sign('ada')}' });
+      ${inPage}
+    })`);
+    await eventually(() => logged.includes('Grace has posted a photo.'), true);
     await leave();
   });
 });

@@ -16,9 +16,16 @@ describe('home page', { skip: withoutChromium }, () => {
     assert.doesNotMatch(await page.textContent('#home'), /wrs init/);
     const anchors = await page.$$eval('#home a[href^="readme#"]', (links) => links.map(({ hash }) => hash.slice(1)));
     assert.ok(anchors.includes('quickstart'));
+    const guides = await page.$$eval('.guides a', (links) => links.map(({ hash }) => hash.slice(1)));
     await page.getByRole('link', { name: 'Manual', exact: true }).click();
     await page.waitForURL('**/readme');
     assert.deepEqual(await page.evaluate((ids) => ids.filter((id) => !document.getElementById(id)), anchors), []);
+    const withoutSample = await page.evaluate((ids) => ids.filter((id) => {
+      const target = document.getElementById(id);
+      const next = target.matches('.page') ? target : target.parentElement.querySelector(`[id="${id}"] ~ :is(h2, .holder)`);
+      return !next?.querySelector('pre');
+    }), guides);
+    assert.deepEqual(withoutSample, []);
     await leave();
   });
 

@@ -1,6 +1,7 @@
 // The manual at /readme in a browser: navigation, search, highlighting, and its layout on a phone.
 
 import assert from 'node:assert/strict';
+import { existsSync } from 'node:fs';
 import { after, before, describe, test } from 'node:test';
 import { eventually, isInSight, noSidewaysScroll, startBrowser, visit, withoutChromium } from './browser.mjs';
 import { startNode } from './node_of_wrs.mjs';
@@ -10,6 +11,12 @@ const isNearTop = (page, id) => page.evaluate((wanted) => {
   const { top } = document.getElementById(wanted).getBoundingClientRect();
   return top >= 0 && top < innerHeight / 2;
 }, id);
+
+// Types each query, and returns the target of its first result. This is much faster than a round trip for each.
+const firstResults = (page, queries) => page.$eval('#search', (input, texts) => texts.map((value) => {
+  Object.assign(input, { value }).dispatchEvent(new Event('input'));
+  return document.querySelector('#results a')?.hash.slice(1);
+}), queries);
 
 describe('the manual', { skip: withoutChromium }, () => {
   let node;
@@ -133,6 +140,69 @@ describe('the manual', { skip: withoutChromium }, () => {
       assert.equal(await first.getAttribute('href'), `#${id}`, question);
       assert.match(await first.locator('small').textContent(), /^Learn/);
     }
+    await leave();
+  });
+
+  test('understands other words for what the manual describes', async () => {
+    const { page, leave } = await visit(browser, node.origin, '/readme');
+    const expected = [
+      ['urgent job', /priorit/], ['jump the queue', /priorit/], ['golang', /^clients/], ['license', /licenses$/], ['licence', /licenses$/],
+      ['how do I log in', /log-?in|sign-in|token/], ['log out', /log-?out/], ['k8s', /kubernetes/],
+    ];
+    const found = await firstResults(page, expected.map(([query]) => query));
+    for (const [at, [query, id]] of expected.entries()) assert.match(found[at] ?? '', id, query);
+    await leave();
+  });
+
+  test('finds the row of an error code, a setting or a metric, and shows it marked', async () => {
+    const { page, leave } = await visit(browser, node.origin, '/readme');
+    const { components } = await (await fetch(`${node.origin}/openapi.json`)).json();
+    const codes = components.schemas.Problem.properties.code.enum;
+    assert.deepEqual(await firstResults(page, codes), codes.map((code) => `errors/row/${code}`));
+    const names = ['WRS_MAX_CHANNELS', '--max-channels', 'max-channels', '-p', 'wrs_clients', 'schedules'];
+    const setting = 'settings/row/WRS_MAX_CHANNELS';
+    assert.deepEqual(await firstResults(page, names), [setting, setting, setting, 'settings/row/WRS_API_PORT', 'metrics/row/wrs_clients', 'schedules']);
+    const marked = async () => await page.locator('tr.marked').count() === 1 && await isInSight(page, 'tr.marked') && page.textContent('tr.marked code');
+    // The last is in a table that was written by hand.
+    for (const [query, name] of [['too-many-schedules', 'too-many-schedules'], ['data-dir', 'WRS_DATA_DIR'], ['tunnel-failed', 'tunnel-failed']]) {
+      await page.fill('#search', query);
+      await page.press('#search', 'Enter');
+      await eventually(marked, name);
+    }
+    await page.goto('about:blank');
+    await page.goto(`${node.origin}/readme#errors/row/queue-full`);
+    await eventually(marked, 'queue-full');
+    await leave();
+  });
+
+  test('shows its lists without saying that they are somewhere else', async () => {
+    const { page, leave } = await visit(browser, node.origin, '/readme');
+    for (const name of ['settings', 'errors', 'metrics']) {
+      assert.ok(await page.locator(`#${name} tbody tr`).count() > 60, name);
+      assert.doesNotMatch(await page.textContent(`#${name}`), /\/readme#|in the repository|CONTRIBUTING/i);
+    }
+    await leave();
+  });
+
+  test('names the path of each file that only the repository has', async () => {
+    const { page, leave } = await visit(browser, node.origin, '/readme#recovery');
+    assert.match(await page.innerText('#recovery'), /deploy\/kubernetes\/README\.md/);
+    const paths = await page.locator('.location', { hasText: 'in the repository' }).locator('code').allTextContents();
+    assert.ok(paths.length > 10);
+    assert.deepEqual(paths.filter((path) => !existsSync(new URL(`../../${path}`, import.meta.url))), []);
+    await leave();
+  });
+
+  test('shows every column of its tables on a laptop', async () => {
+    const { page, leave } = await visit(browser, node.origin, '/readme', { width: 1280 });
+    const faults = await page.$$eval('.page', (pages) => {
+      for (const one of pages) one.hidden = false;
+      const isCut = (holder) => holder.scrollWidth > holder.clientWidth;
+      const isCramped = (holder) => holder.closest('#settings') && holder.querySelector('th:last-child').offsetWidth < holder.clientWidth * 0.4;
+      return [...document.querySelectorAll('.scroll')].filter((holder) => isCut(holder) || isCramped(holder))
+        .map((holder) => `${holder.closest('.page').id}: ${holder.textContent.slice(0, 60)}`);
+    });
+    assert.deepEqual(faults, []);
     await leave();
   });
 

@@ -174,6 +174,7 @@ describe('pages', { skip: withoutChromium }, () => {
     const publish = page.locator('.opblock[id$=-sendMessage]');
     await publish.locator('.opblock-summary-control').click();
     assert.equal(await publish.locator('tr[data-param-name]').first().getAttribute('data-param-name'), 'id');
+    assert.equal(await publish.locator('tr[data-param-name=id] .parameter__type').textContent(), 'string');
 
     const { id, token } = await node.create('pub-sub', { history: true });
     await fetch(`${node.origin}/channels/${id}/messages?token=${token}`, { method: 'POST', body: 'stored' });
