@@ -47,7 +47,8 @@ for (const table of prose.querySelectorAll('table')) {
 }
 
 // The search links to rows, which are named after their first code, such as a setting, or else after their first cell.
-for (const row of prose.querySelectorAll('.page tbody tr')) {
+// If two would have the same name, the later one gets it, because the generated lists end their pages.
+for (const row of [...prose.querySelectorAll('.page tbody tr')].reverse()) {
   const name = (row.cells[0].querySelector('code') ?? row.cells[0]).textContent.match(/\w+/g)?.join('-');
   const id = `${row.closest('.page').id}/row/${name}`;
   if (name && !document.getElementById(id)) row.id = id;

@@ -281,12 +281,14 @@ function matchingRow(query, { headingWords, passages }) {
  */
 function namedRows(text, sections) {
   const keyOf = (name) => name.toLowerCase().replace(/^[\s"'`-]+|[\s"'`]+$/g, '');
-  return [...document.querySelectorAll(NAMED_ROWS)].flatMap((row) => {
+  const found = [...document.querySelectorAll(NAMED_ROWS)].flatMap((row) => {
     // A word in capitals without an underscore stands for a flag's value.
     const names = [...row.cells[0].querySelectorAll('code')].flatMap((code) => code.textContent.split(/[ ,]+/)).filter((name) => /[a-z_]/.test(name));
     const name = names.find((one) => keyOf(one) === keyOf(text));
     return name ? [{ section: sections.find(({ passages }) => passages.some(({ element }) => element === row)), row, name }] : [];
   });
+  // A row of its own precedes one that lists the name among others.
+  return found.sort((a, b) => a.row.cells[0].textContent.length - b.row.cells[0].textContent.length);
 }
 
 /**

@@ -172,7 +172,7 @@ describe('test client', { skip: withoutChromium }, () => {
   });
 
   test('push-pull shares the work evenly, and the bars show it', async () => {
-    const { page, leave } = await visit(browser, node.origin, '/client');
+    const { page, leave } = await visit(browser, node.origin, '/client', { allowed: /status of 503/ });
     await create(page, 'push-pull', 3);
     await card(page, 'A').getByRole('button', { name: 'Send 10' }).click();
     await eventually(() => counts(page), ['0', '5', '5']);
@@ -185,6 +185,8 @@ describe('test client', { skip: withoutChromium }, () => {
     assert.deepEqual(widths, ['0%', '100%', '100%', '100%']);
     await page.getByRole('button', { name: 'Disconnect all' }).click();
     await eventually(() => page.textContent('#channel-clients'), '0', PATIENCE_MS);
+    // Over a WebSocket, the producer would get its own job back.
+    await card(page, 'A').locator('.by').selectOption('events');
     await card(page, 'A').getByRole('button', { name: 'Connect', exact: true }).click();
     await send(page, 'A', 'a job');
     await card(page, 'A').getByText('no other client is connected to receive the message').waitFor();

@@ -230,9 +230,10 @@ describe('test client with users', { skip: withoutChromium }, () => {
 
   test('the API reference sends a pasted token in a header, and lists the code of its refusal', async () => {
     await manage(node, 'POST', '/channels/tasks:reference/messages', 'a task');
-    const { page, asked, leave } = await visit(browser, node.origin, '/docs#/queues/listGroups');
+    const { page, asked, leave } = await visit(browser, node.origin, '/docs');
     const operation = page.locator('#operations-queues-listGroups');
     page.setDefaultTimeout(PATIENCE_MS);
+    await operation.locator('.opblock-summary-control').click();
     await operation.locator('tr[data-param-name=id] input').fill('tasks:reference');
     await page.locator('.auth-wrapper .authorize').click();
     await eventually(() => page.locator('.auth-container:focus-within h4 code').allTextContents(), ['apiToken']);
@@ -257,7 +258,7 @@ describe('test client with users', { skip: withoutChromium }, () => {
     const [backend, inPage] = snippets('docs/examples.md', 'Notify many users').map(({ text }) => text);
     const AsyncFunction = (async () => {}).constructor;
     await new AsyncFunction('relay', backend)(new Relay(node.origin, API_TOKEN));
-    const { page, leave } = await visit(browser, node.origin, '/readme#examples/notify-many-users');
+    const { page, leave } = await visit(browser, node.origin, '/client');
     const logged = [];
     page.on('console', (message) => logged.push(message.text()));
     await page.evaluate(`import('${node.origin}/wrs.js').then(({ connect }) => {
