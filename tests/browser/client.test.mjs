@@ -5,7 +5,6 @@ import { after, before, describe, test } from 'node:test';
 import { eventually, noSidewaysScroll, startBrowser, visit, withoutChromium } from './browser.mjs';
 import { startNode } from './node_of_wrs.mjs';
 import { SETUP } from './setups.mjs';
-import { PATIENCE_MS } from './users.mjs';
 
 const card = (page, letter) => page.getByRole('article', { name: `Client ${letter}`, exact: true });
 const words = (page, letter, way = 'in') => card(page, letter).locator(`.log .${way} .words`);
@@ -184,7 +183,7 @@ describe('test client', { skip: withoutChromium }, () => {
     const widths = await page.locator('#spread .fill').evaluateAll((bars) => bars.map((bar) => bar.style.width));
     assert.deepEqual(widths, ['0%', '100%', '100%', '100%']);
     await page.getByRole('button', { name: 'Disconnect all' }).click();
-    await eventually(() => page.textContent('#channel-clients'), '0', PATIENCE_MS);
+    await eventually(() => page.textContent('#channel-clients'), '0');
     // Over a WebSocket, the producer would get its own job back.
     await card(page, 'A').locator('.by').selectOption('events');
     await card(page, 'A').getByRole('button', { name: 'Connect', exact: true }).click();
@@ -201,7 +200,7 @@ describe('test client', { skip: withoutChromium }, () => {
     assert.deepEqual(await expiry(), ['Expires', 'never']);
     await page.fill('#timeout', '1s');
     await page.getByRole('button', { name: 'Create channel' }).click();
-    await eventually(expiry, ['Status', 'no longer exists'], PATIENCE_MS);
+    await eventually(expiry, ['Status', 'no longer exists']);
     await leave();
   });
 

@@ -232,7 +232,6 @@ describe('test client with users', { skip: withoutChromium }, () => {
     await manage(node, 'POST', '/channels/tasks:reference/messages', 'a task');
     const { page, asked, leave } = await visit(browser, node.origin, '/docs');
     const operation = page.locator('#operations-queues-listGroups');
-    page.setDefaultTimeout(PATIENCE_MS);
     await operation.locator('.opblock-summary-control').click();
     await operation.locator('tr[data-param-name=id] input').fill('tasks:reference');
     await page.locator('.auth-wrapper .authorize').click();
