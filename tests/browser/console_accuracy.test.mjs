@@ -419,7 +419,8 @@ describe('the accuracy of the console', { skip: withoutChromium }, () => {
   });
 
   test('the overview explains the rows of a real outbox after a restart, and why its database is unavailable', { skip: withoutQueues }, async (t) => {
-    const postgres = await startPostgres(t);
+    const postgres = await startPostgres();
+    t.after(postgres.stop);
     await postgres.execute(execFileSync(BINARY, ['outbox', 'schema'], { env: {}, encoding: 'utf8' }));
     await postgres.execute(`INSERT INTO wrs_outbox (channel, data, options) VALUES ('jobs:a', repeat('x', 2000000), NULL), ('jobs:b', '', '{"delay":"soon"}'),
       ('none:c', '', NULL), ('jobs:d', '', '{"group":"acme"}'), ('jobs:d', '', '{"group":"acme"}')`);

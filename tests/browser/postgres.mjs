@@ -13,8 +13,8 @@ const NOBODY = 65534;
 /** @param {string} name Debian keeps the server's programs out of PATH. */
 const program = (name) => globSync(`/usr/lib/postgresql/*/bin/${name}`).sort().at(-1) ?? name;
 
-/** @param {import('node:test').TestContext} t Its end removes the server. */
-export async function startPostgres(t) {
+/** `stop` also removes its files, and can be called again. */
+export async function startPostgres() {
   const [folder, port] = [mkdtempSync(join(tmpdir(), 'wrs-postgres-')), await freePort()];
   // PostgreSQL refuses to run as root.
   const options = { cwd: folder, ...process.getuid() === 0 && { uid: NOBODY, gid: NOBODY } };
@@ -23,8 +23,11 @@ export async function startPostgres(t) {
   await run('initdb', '--username=postgres', '--auth=trust', '--encoding=UTF8', '--no-locale', '--no-sync', folder);
   const child = spawn(program('postgres'), ['-D', folder, '-k', folder, `--port=${port}`, '--listen_addresses=127.0.0.1', '--fsync=off'], options);
   const exited = once(child, 'exit');
-  const stop = () => { child.kill('SIGQUIT'); return exited; };
-  t.after(async () => { await stop(); rmSync(folder, { recursive: true }); });
+  const stop = async () => {
+    child.kill('SIGQUIT');
+    await exited;
+    rmSync(folder, { recursive: true, force: true });
+  };
   let said = '';
   await new Promise((resolve, reject) => {
     child.stderr.on('data', (text) => { if ((said += text).includes('ready to accept connections')) resolve(); });
