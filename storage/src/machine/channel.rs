@@ -5,11 +5,12 @@
 use super::append::Origin;
 use super::clock::after;
 use super::features::Feature;
+use super::group_id::GroupId;
 use super::header::{Content, Header, History, Queue};
 use super::keys::{Key, Space};
 use super::map::{Direction, Result};
 use super::page::Reader;
-use super::queue::{ErrorRoom, GroupId, Selection, Sweep};
+use super::queue::{ErrorRoom, Selection, Sweep};
 use super::sessions::Outcome;
 use super::spans::Spans;
 use super::update::{Update, effort};

@@ -42,7 +42,7 @@
 //! | 5, channel, 15, generation | the last offset that has survived a restore or a recovery: see `earlier_logs` | |
 //! | 5, channel, 16, digest | `queue::schedules::ScheduleRow` | |
 //! | 5, channel, 17, digest | the number of a group's tasks: see `queue::census::older_tasks` | |
-//! | 5, channel, 18, digest | `queue::census::totals::GroupTotals` | |
+//! | 5, channel, 18, digest | `census_cache::GroupTotals` | |
 //! | 5, channel, 19, digest, offset | none: the tasks of a group | |
 //! | 5, channel, 20, inverted size, digest | none: the groups, largest first | |
 //! | 5, channel, 21, digest | `queue::group_pauses::PauseRow` | |
@@ -80,6 +80,7 @@
 
 mod append;
 mod cache;
+mod census_cache;
 mod channel;
 mod clock;
 mod earlier_logs;
@@ -88,6 +89,7 @@ mod export;
 mod failure_streak;
 mod features;
 mod feeds;
+mod group_id;
 mod groups;
 mod header;
 mod header_row;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::append::Origin;
 use super::cache::{CHANNEL_BYTES_MAX, Channel, HeaderCache};
+use super::census_cache::CensusCache;
 use super::clock::Moment;
 use super::entry::{Command, Effect, Entry};
 use super::features::Feature;
@@ -15,7 +16,7 @@ use super::keys::Space;
 use super::map::{Map, Result, StoreError};
 use super::page::{Reader, page_bytes};
 use super::publishers::{PUBLISHER_BYTES_MAX, Publishers};
-use super::queue::{CensusCache, ScheduleImport};
+use super::queue::ScheduleImport;
 use super::removals::MergedRemovals;
 use super::serials::Serials;
 use super::sessions::{Admission, Outcome, Sessions};

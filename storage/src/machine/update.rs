@@ -4,13 +4,13 @@
 
 use serde::Serialize;
 
+use super::census_cache::CensusCache;
 use super::clock::Moment;
 use super::features::Feature;
 use super::key_log::KeyLog;
 use super::keys::{Key, Table};
 use super::map::{Map, Result};
 use super::publishers::Publishers;
-use super::queue::CensusCache;
 use super::rows;
 use super::serials::Serials;
 use super::spans::Spans;

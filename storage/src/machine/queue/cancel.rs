@@ -6,8 +6,9 @@
 use super::census::members;
 use super::dead::Sweep;
 use super::listing::{Selection, TaskReader};
-use super::rows::{EXCLUSIVE, End, GroupId, PARKED, Position, TaskState, read_body, state_key};
+use super::rows::{EXCLUSIVE, End, PARKED, Position, TaskState, read_body, state_key};
 use crate::machine::features::Feature;
+use crate::machine::group_id::GroupId;
 use crate::machine::header::Queue;
 use crate::machine::map::{Direction, Result};
 use crate::machine::rows;

@@ -4,8 +4,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::listing::TaskReader;
-use super::rows::{End, GroupId, Position, TaskState, read_body};
+use super::rows::{End, Position, TaskState, read_body};
 use crate::machine::features::Feature;
+use crate::machine::group_id::GroupId;
 use crate::machine::header::Queue;
 use crate::machine::map::Result;
 use crate::machine::page::page_bytes;

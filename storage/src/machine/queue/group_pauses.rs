@@ -6,9 +6,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::census::{GroupTotals, members};
+use super::census::members;
 use super::listing::TaskReader;
-use super::rows::{EXCLUSIVE, GroupId, PARKED, Position, TaskState, state_key};
+use super::rows::{EXCLUSIVE, PARKED, Position, TaskState, state_key};
+use crate::machine::census_cache::GroupTotals;
+use crate::machine::group_id::GroupId;
 use crate::machine::header::{PauseEnds, Queue};
 use crate::machine::keys::{self, Key, Table};
 use crate::machine::map::{Direction, Map, Result};

@@ -9,8 +9,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::rows::{GroupId, PARKED, Position, TaskState, state_key};
+use super::rows::{PARKED, Position, TaskState, state_key};
 use crate::machine::features::Feature;
+use crate::machine::group_id::GroupId;
 use crate::machine::header::Queue;
 use crate::machine::keys::{Key, Table};
 use crate::machine::map::{Map, Result};

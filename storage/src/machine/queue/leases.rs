@@ -3,11 +3,12 @@
 
 use super::errors::{ErrorRoom, ErrorRow};
 use super::groups::group_charge;
-use super::rows::{End, GroupId, IndexRow, LeaseStart, Position, TaskState, body_key, read_bodies, state_key};
+use super::rows::{End, IndexRow, LeaseStart, Position, TaskState, body_key, read_bodies, state_key};
 use super::successors::restore_superseded;
 use crate::machine::clock::{Moment, after};
 use crate::machine::failure_streak::FailureStreak;
 use crate::machine::features::Feature;
+use crate::machine::group_id::GroupId;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Table};
 use crate::machine::map::Result;

@@ -5,9 +5,10 @@ use std::ops::Range;
 
 use super::dead::Sweep;
 use super::errors::{ErrorRow, error_key};
-use super::rows::{Body, GroupId, IndexRow, LeaseStart, Position, TaskState, find_body, read_body, state_key};
+use super::rows::{Body, IndexRow, LeaseStart, Position, TaskState, find_body, read_body, state_key};
 use super::unordered;
 use crate::machine::clock::Moment;
+use crate::machine::group_id::GroupId;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
 use crate::machine::map::{Direction, Map, Result};

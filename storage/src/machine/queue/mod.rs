@@ -24,14 +24,12 @@ mod superseded;
 mod unordered;
 mod waiting;
 
-pub(super) use census::CensusCache;
 pub(super) use dead::Sweep;
 pub(super) use errors::ErrorRoom;
 pub(crate) use listing::Selection;
 pub(super) use listing::TaskReader;
 pub(super) use receipts::RECEIPT_CHARGE;
 pub(super) use reports::{find_unreported, index_unreported};
-pub(super) use rows::GroupId;
 pub(crate) use schedules::stored::disable_schedules;
 pub(super) use schedules::{AddedRun, NamedRow, ScheduleImport, ScheduleRow, stored as stored_schedules};
 pub(super) use waiting::TaskParts;

@@ -12,8 +12,9 @@
 //! Any other task has priority 0, and reaches the head of the ready index before every negative one of its group. A queue without
 //! priorities therefore has no such rows.
 
-use super::rows::{EXCLUSIVE, GroupId, PARKED, Position, Stored, TaskState, read_body, state_key};
+use super::rows::{EXCLUSIVE, PARKED, Position, Stored, TaskState, read_body, state_key};
 use super::unordered;
+use crate::machine::group_id::GroupId;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
 use crate::machine::map::Result;

@@ -4,9 +4,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::rows::{GroupId, scan_head};
+use super::rows::scan_head;
 use super::waiting::TaskParts;
 use crate::machine::clock::after;
+use crate::machine::group_id::GroupId;
 use crate::machine::header::Queue;
 use crate::machine::keys::Table;
 use crate::machine::map::Result;

@@ -5,11 +5,12 @@
 //! Before format 9, a timer also replaces a task that waits again after a lease. In format 8, so does any task but a schedule's run.
 
 use super::groups::Replaceable;
-use super::rows::{End, GroupId, Position, TaskState, state_key};
+use super::rows::{End, Position, TaskState, state_key};
 use super::successors::find_latest;
 use super::unordered;
 use super::waiting::TaskParts;
 use crate::machine::features::Feature;
+use crate::machine::group_id::GroupId;
 use crate::machine::header::Queue;
 use crate::machine::map::Result;
 use crate::machine::rows;

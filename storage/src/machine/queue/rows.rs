@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::clock::Moment;
 use crate::machine::features::Feature;
+use crate::machine::group_id::GroupId;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
 use crate::machine::map::{Direction, Map, Result};
@@ -203,37 +204,9 @@ impl TaskState {
     }
 }
 
-/// The first 128 bits of the SHA-256 digest of a group's name.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(in crate::machine) struct GroupId([u64; 2]);
-
 impl GroupId {
-    /// In an unordered queue, the tasks without a group take their turns as this one.
-    pub(super) const NONE: GroupId = GroupId([0; 2]);
-
-    pub(in crate::machine) fn of(name: &str) -> Self {
-        let digest = ring::digest::digest(&ring::digest::SHA256, name.as_bytes());
-        let [high, low, _, _] = keys::suffix(digest.as_ref());
-        GroupId([high, low])
-    }
-
-    /// Returns the last 32 bits.
-    pub(super) fn short(self) -> u32 {
-        let GroupId([_, low]) = self;
-        low as u32
-    }
-
-    pub(super) fn at_end_of(key: &[u8]) -> Self {
-        GroupId(keys::suffix(key))
-    }
-
     pub(super) fn key(self, update: &Update, table: Table) -> Key {
         self.key_in(update.key(table))
-    }
-
-    pub(super) fn key_in(self, table: Key) -> Key {
-        let GroupId([high, low]) = self;
-        table.with(high).with(low)
     }
 }
 

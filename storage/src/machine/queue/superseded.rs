@@ -4,8 +4,9 @@
 //! Any task other than the latest of its identity is *superseded*: it may finish its attempt, but is not retried. Unless the latest task is
 //! a timer, it inherits the attempts and the backoff.
 
-use super::rows::{End, GroupId, Position, TaskState, state_key};
+use super::rows::{End, Position, TaskState, state_key};
 use super::successors::{Latest, latest_key};
+use crate::machine::group_id::GroupId;
 use crate::machine::header::Queue;
 use crate::machine::map::Result;
 use crate::machine::rows;

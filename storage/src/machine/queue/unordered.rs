@@ -13,8 +13,9 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use super::groups::Replaceable;
-use super::rows::{EXCLUSIVE, GroupId, Position, Stored, TaskState, state_key};
+use super::rows::{EXCLUSIVE, Position, Stored, TaskState, state_key};
 use crate::machine::features::Feature;
+use crate::machine::group_id::GroupId;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Key, Table};
 use crate::machine::map::{Map, Result};

@@ -1,11 +1,10 @@
 //! Adds tasks to a work queue within its limits, and makes delayed tasks ready when they are due.
 
 use super::groups::{Joining, Replaceable, group_charge};
-use super::rows::{
-    Body, GroupId, LongBody, Membership, Position, StartTerms, TASK_CHARGE, TaskState, read_body, state_key,
-};
+use super::rows::{Body, LongBody, Membership, Position, StartTerms, TASK_CHARGE, TaskState, read_body, state_key};
 use super::successors::{set_latest, short_identity};
 use crate::machine::features::Feature;
+use crate::machine::group_id::GroupId;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Table};
 use crate::machine::map::Result;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::older_tasks::size_without_census;
 use crate::machine::features::Feature;
+use crate::machine::group_id::GroupId;
 use crate::machine::header::Queue;
 use crate::machine::map::Result;
-use crate::machine::queue::rows::GroupId;
 use crate::machine::queue::unordered;
 use crate::machine::queue::waiting::TaskParts;
 use crate::machine::update::Update;

@@ -2,11 +2,11 @@
 
 use std::cmp::Reverse;
 
-use super::GroupTotals;
+use crate::machine::census_cache::GroupTotals;
+use crate::machine::group_id::GroupId;
 use crate::machine::keys::{Key, Table};
 use crate::machine::map::{Direction, Result};
 use crate::machine::queue::listing::TaskReader;
-use crate::machine::queue::rows::GroupId;
 use crate::machine::rows;
 use crate::protocol::{GroupInfo, GroupQuery, LISTED_GROUPS_MAX};
 

@@ -3,10 +3,11 @@
 //! Until the census is complete, a queue with a `group_size` keeps one number for each group instead, which format 7 stores. It has
 //! counted its existing tasks in the same way when it got that setting. A complete census deletes those numbers.
 
+use crate::machine::group_id::GroupId;
 use crate::machine::header::Queue;
 use crate::machine::keys::{self, Table};
 use crate::machine::map::{Direction, Result};
-use crate::machine::queue::rows::{GroupId, Stored, TaskState, read_body, state_key};
+use crate::machine::queue::rows::{Stored, TaskState, read_body, state_key};
 use crate::machine::rows;
 use crate::machine::update::{Update, effort};
 

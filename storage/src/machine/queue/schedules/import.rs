@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::ScheduleRow;
 use super::named::NamedRow;
+use crate::machine::group_id::GroupId;
 use crate::machine::keys::{Key, Space, Table};
 use crate::machine::map::{Map, Result};
-use crate::machine::queue::rows::GroupId;
 use crate::machine::update::step_rows;
 use crate::machine::{inventory, rows};
 use crate::protocol::ChannelKey;

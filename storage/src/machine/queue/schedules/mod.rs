@@ -11,7 +11,7 @@ pub(in crate::machine) mod stored;
 
 use serde::{Deserialize, Serialize};
 
-use super::rows::GroupId;
+use crate::machine::group_id::GroupId;
 use crate::machine::keys::{Key, Table};
 use crate::machine::map::Result;
 use crate::machine::rows;

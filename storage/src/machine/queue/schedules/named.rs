@@ -17,9 +17,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::{SCHEDULE_CHARGE, ScheduleRow};
+use crate::machine::group_id::GroupId;
 use crate::machine::keys::{Key, Space};
 use crate::machine::map::{Map, Result};
-use crate::machine::queue::rows::GroupId;
 use crate::machine::rows;
 use crate::machine::sessions::Outcome;
 use crate::machine::update::Update;

@@ -9,10 +9,10 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use super::named::NamedRow;
+use crate::machine::group_id::GroupId;
 use crate::machine::keys::{self, Key, Space};
 use crate::machine::map::{Direction, Map, Result};
 use crate::machine::page::page_bytes;
-use crate::machine::queue::rows::GroupId;
 use crate::machine::sessions::Outcome;
 use crate::machine::update::{Update, step_rows};
 use crate::machine::{groups, rows};

@@ -1,4 +1,4 @@
-//! The totals of each task group, and the write-back cache through which the census changes.
+//! The totals of each task group, and the write-back cache through which `queue/census` changes its rows.
 //!
 //! A task changes its group's totals at least three times, and twice moves it in the index of groups by size. The cache writes those rows
 //! once for many changes, and no row for a task that ends before the next flush. Replicas flush it at different times, so no result may
@@ -9,11 +9,10 @@ use std::collections::{HashMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use crate::machine::keys::{Key, Table};
-use crate::machine::map::{Map, Result};
-use crate::machine::queue::rows::{GroupId, Position, TaskState};
-use crate::machine::rows;
-use crate::machine::update::Update;
+use super::group_id::GroupId;
+use super::keys::{Key, Table};
+use super::map::{Map, Result};
+use super::rows;
 use crate::protocol::{ChannelKey, QueueCounts};
 
 /// A flush writes a group's totals, and moves its row in the index of groups by size.
@@ -21,17 +20,17 @@ const GROUP_ROWS: usize = 3;
 
 /// A group has this row while it has tasks.
 #[derive(Default, Serialize, Deserialize)]
-pub(in crate::machine::queue) struct GroupTotals {
+pub(super) struct GroupTotals {
     /// Format 7 has stored only the digest of an owner, so the name is unknown until the group gets another task.
-    pub(in crate::machine::queue) name: Option<String>,
-    pub(in crate::machine::queue) counts: QueueCounts,
+    pub(super) name: Option<String>,
+    pub(super) counts: QueueCounts,
     pub(super) blocked: u64,
     pub(super) bytes: u64,
 }
 
 impl GroupTotals {
     /// The cache must not have a change of the group.
-    pub(in crate::machine::queue) fn read(map: &dyn Map, channel: ChannelKey, group: GroupId) -> Result<Self> {
+    pub(super) fn read(map: &dyn Map, channel: ChannelKey, group: GroupId) -> Result<Self> {
         Ok(rows::get(map, &group.key_in(Key::table(channel, Table::GroupTotals)))?.unwrap_or_default())
     }
 
@@ -39,26 +38,18 @@ impl GroupTotals {
         let QueueCounts { ready, delayed, leased, dead } = self.counts;
         ready + delayed + leased + dead + self.blocked
     }
-
-    fn count(&mut self, position: Position) -> &mut u64 {
-        match position {
-            Position::Ready { .. } => &mut self.counts.ready,
-            Position::Delayed { .. } => &mut self.counts.delayed,
-            Position::Leased { .. } => &mut self.counts.leased,
-            Position::Dead { .. } => &mut self.counts.dead,
-            Position::Blocked { .. } => &mut self.blocked,
-        }
-    }
-
-    fn uncount(&mut self, position: Position) {
-        let count = self.count(position);
-        debug_assert!(*count > 0, "a task is missing from its group's totals");
-        *count = count.saturating_sub(1);
-    }
 }
 
 fn member_key(channel: ChannelKey, group: GroupId, offset: u64) -> Key {
     group.key_in(Key::table(channel, Table::Members)).with(offset)
+}
+
+/// What has happened to the task with an offset.
+#[derive(Clone, Copy)]
+pub(super) enum TaskChange {
+    Added(u64),
+    Moved,
+    Removed(u64),
 }
 
 struct Cached {
@@ -93,7 +84,7 @@ impl Cached {
     }
 }
 
-pub(in crate::machine) struct CensusCache {
+pub(super) struct CensusCache {
     /// It is flushed in the order of its keys, so its hash order does not change a seeded run.
     groups: HashMap<(ChannelKey, GroupId), Cached>,
     /// The rows that a flush may have to write.
@@ -103,9 +94,9 @@ pub(in crate::machine) struct CensusCache {
 
 impl CensusCache {
     /// A full cache is flushed, which takes a few milliseconds.
-    pub(in crate::machine) const ROWS_MAX: usize = 16_384;
+    pub(super) const ROWS_MAX: usize = 16_384;
 
-    pub(in crate::machine) fn new(rows_max: usize) -> Self {
+    pub(super) fn new(rows_max: usize) -> Self {
         CensusCache { groups: HashMap::new(), rows: 0, rows_max }
     }
 
@@ -129,64 +120,47 @@ impl CensusCache {
     }
 
     /// Writes the changed totals, and empties the cache.
-    pub(in crate::machine) fn flush(&mut self, map: &mut dyn Map) -> Result<()> {
+    pub(super) fn flush(&mut self, map: &mut dyn Map) -> Result<()> {
         self.rows = 0;
         let mut changed = Vec::from_iter(self.groups.drain().filter(|(_, cached)| cached.is_changed));
         changed.sort_unstable_by_key(|(key, _)| *key);
         changed.into_iter().try_for_each(|((channel, group), mut cached)| cached.write(map, channel, group))
     }
-}
 
-impl Update<'_> {
-    pub(in crate::machine::queue) fn group_totals(&mut self, group: GroupId) -> Result<&GroupTotals> {
-        Ok(&self.census.load(self.map, self.channel, group)?.totals)
+    pub(super) fn totals(&mut self, map: &mut dyn Map, channel: ChannelKey, group: GroupId) -> Result<&GroupTotals> {
+        Ok(&self.load(map, channel, group)?.totals)
     }
 
     /// Brings the rows of one group up to date.
-    pub(super) fn flush_group(&mut self, group: GroupId) -> Result<()> {
-        let cached = self.census.groups.get_mut(&(self.channel, group)).filter(|cached| cached.is_changed);
-        cached.map_or(Ok(()), |cached| cached.write(self.map, self.channel, group))
+    pub(super) fn flush_group(&mut self, map: &mut dyn Map, channel: ChannelKey, group: GroupId) -> Result<()> {
+        let cached = self.groups.get_mut(&(channel, group)).filter(|cached| cached.is_changed);
+        cached.map_or(Ok(()), |cached| cached.write(map, channel, group))
     }
 
-    pub(super) fn add_member(
+    /// Changes the index of a group's tasks, and calls `count` on its totals.
+    pub(super) fn change(
         &mut self,
-        group: GroupId,
-        offset: u64,
-        state: &TaskState,
-        name: Option<&str>,
+        map: &mut dyn Map,
+        (channel, group): (ChannelKey, GroupId),
+        change: TaskChange,
+        count: impl FnOnce(&mut GroupTotals),
     ) -> Result<()> {
-        self.census.rows += 1;
-        let Cached { totals, is_changed, new_members, .. } = self.census.load(self.map, self.channel, group)?;
-        totals.name = totals.name.take().or_else(|| name.map(str::to_owned));
-        *totals.count(state.position) += 1;
-        totals.bytes += u64::from(state.size);
-        new_members.insert(new_members.partition_point(|other| *other < offset), offset);
-        *is_changed = true;
-        Ok(())
-    }
-
-    pub(super) fn move_member(&mut self, group: GroupId, from: Position, to: Position) -> Result<()> {
-        let cached = self.census.load(self.map, self.channel, group)?;
-        cached.totals.uncount(from);
-        *cached.totals.count(to) += 1;
+        self.rows += usize::from(matches!(change, TaskChange::Added(_)));
+        let cached = self.load(map, channel, group)?;
+        count(&mut cached.totals);
         cached.is_changed = true;
-        Ok(())
-    }
-
-    pub(super) fn remove_member(&mut self, group: GroupId, offset: u64, state: &TaskState) -> Result<()> {
-        let cached = self.census.load(self.map, self.channel, group)?;
-        cached.totals.uncount(state.position);
-        cached.totals.bytes = cached.totals.bytes.saturating_sub(state.size.into());
-        cached.is_changed = true;
-        match cached.new_members.binary_search(&offset) {
-            Ok(index) => _ = cached.new_members.remove(index),
-            Err(_) => self.map.remove(&member_key(self.channel, group, offset))?,
+        let members = &mut cached.new_members;
+        match change {
+            TaskChange::Added(offset) => members.insert(members.partition_point(|other| *other < offset), offset),
+            TaskChange::Moved => {}
+            TaskChange::Removed(offset) if let Ok(index) = members.binary_search(&offset) => _ = members.remove(index),
+            TaskChange::Removed(offset) => map.remove(&member_key(channel, group, offset))?,
         }
         if cached.totals.tasks() > 0 {
             return Ok(());
         }
         // Background work visits the channels that have rows, so an empty queue must have none on any replica.
         cached.totals = GroupTotals::default();
-        cached.write(self.map, self.channel, group)
+        cached.write(map, channel, group)
     }
 }
