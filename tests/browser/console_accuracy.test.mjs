@@ -149,6 +149,15 @@ describe('the accuracy of the console', { skip: withoutChromium }, () => {
     await confirm('Cancel');
     await page.getByText('Cancelled 50 tasks.').waitFor();
 
+    // A worker could start a ready task between a check and its cancel, so one that has returned stays.
+    const ready = await add('stays ready');
+    await ask('ready', 'Cancel all ready tasks', '1');
+    await manage(node, 'POST', `${queue}/leases/${(await lease())[0].lease}/release`);
+    await confirm('Cancel');
+    await page.getByText('Pause the queue, and repeat this.').waitFor();
+    assert.deepEqual(await tasksIn('ready'), ['stays ready']);
+    await manage(node, 'POST', `${queue}/tasks/${ready}/cancel`);
+
     // The oldest task is leased during the count, and delayed at the confirmation.
     await add('uncounted');
     const uncounted = await lease();
@@ -161,7 +170,7 @@ describe('the accuracy of the console', { skip: withoutChromium }, () => {
     await run(cursors[2]);
     const started = await lease();
     await confirm('Cancel');
-    await page.getByText('Cancelled 2 of 3 tasks. The others were no longer delayed.').waitFor();
+    await page.getByText('Cancelled 2 of 3 tasks. The others were no longer delayed, or were about to start.').waitFor();
     assert.deepEqual([await tasksIn('delayed'), await tasksIn('leased')], [['new', 'uncounted'], ['starts']]);
 
     await add('dead');

@@ -117,7 +117,7 @@ export function showConnections(root, params, signal) {
     update(related, user && html('a', { class: 'button small', href: address('refusals', { user }) }, 'Refusals of this user'));
   };
   const form = filters(params, signal, () => { list.restart(); showRelated(); }, {
-    ...userInputs(params),
+    ...userInputs(),
     Channel: searchInput('channel', 'Name or id'),
     Address: addressInput(),
     Node: searchInput('node', 'Node id', '[0-9a-fA-F]{16}'),

@@ -138,10 +138,7 @@ export function searchInput(name, placeholder, pattern) {
   return html('input', { type: 'search', name, placeholder, pattern: pattern && `\\s*(${pattern})?\\s*`, autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
 }
 
-/**
- * The filters by user. A link to one user also gets a field for the exact name, so that it lists nobody else.
- * @param {URLSearchParams} params
- */
-export const userInputs = (params) => ({ ...params.get('user') && { User: searchInput('user', 'Exact user') }, Search: searchInput('search', 'Part of a user') });
+/** The filters by user. A node of 0.12 knows only the exact one. */
+export const userInputs = () => ({ User: searchInput('user', 'Exact user'), Search: searchInput('search', 'Part of a user') });
 
 export const addressInput = () => searchInput('address', 'IP address', '(\\d+\\.){3}\\d+|.*:.*:.*');

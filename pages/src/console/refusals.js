@@ -76,7 +76,7 @@ export function showRefusals(root, params, signal) {
     empty: () => Object.values(wanted()).some(Boolean) ? 'No recent refusal matches these filters.' : 'Nothing was refused recently.',
   });
   const form = filters(params, signal, list.restart, {
-    ...userInputs(params),
+    ...userInputs(),
     Channel: searchInput('channel', 'Name or id'),
     Address: addressInput(),
     Reason: searchInput('reason', 'Exact reason'),

@@ -54,7 +54,8 @@ function runButton({ id, token, onChange }, cursor) {
  * @param {{ state?: State, group?: string }} filters
  */
 function whyFewer({ isRemembered }, { state, group }) {
-  if (isRemembered) return `The others were no longer ${state === 'dead' ? 'dead letters' : state}.`;
+  if (isRemembered && state === 'delayed') return 'The others were no longer delayed, or were about to start.';
+  if (isRemembered) return state === 'dead' ? 'The others have changed since the count.' : `The others were no longer ${state}.`;
   const ofUser = group ? ', or belong to the user of this name and have no group' : '';
   if (!state) return `The others have started or ended since the count${ofUser}.`;
   return `The others have moved since the count${ofUser}.${state === 'dead' ? '' : ' Pause the queue, and repeat this.'}`;

@@ -2,6 +2,7 @@
 //
 // With `asOf`, the server changes only the tasks that have stayed in their state since the count. That misses a task that has left the
 // state and returned, as a failing one does all the time. So a small selection also remembers its tasks, and changes those one by one.
+// The cancel of one task works in any state, so that must leave out the tasks that a worker could start meanwhile.
 
 import { hasStatus, path, request } from './api.js';
 import { countTasks, requestTasks } from './task_requests.js';
@@ -18,6 +19,8 @@ const REMEMBERED_MAX = 1000;
 /** The server shortens a page of large tasks. */
 const PAGES_MAX = 10;
 const PARALLEL_CHANGES = 6;
+/** A delayed task that is due sooner is not cancelled one by one. */
+const START_MARGIN_MS = 1000;
 
 /**
  * Returns the number of changed tasks.
@@ -61,7 +64,8 @@ export async function selectTasks(queue, action, { state, group }) {
   const asOf = counts.asOf ?? undefined;
   const sum = (state ? [state] : WAITING).reduce((sum, state) => sum + (counts[state] ?? NaN), 0);
   // This list is newer than `asOf`, so it has every task that the server can change.
-  const listed = state && asOf && sum <= REMEMBERED_MAX ? await listTasks(queue, state, group) : undefined;
+  const canStart = state === 'ready' || state === 'blocked';
+  const listed = state && !canStart && asOf && sum <= REMEMBERED_MAX ? await listTasks(queue, state, group) : undefined;
   const remembered = listed?.isComplete ? listed.tasks : undefined;
   const total = remembered?.size ?? sum;
   /** It survives a failed attempt. */
@@ -82,9 +86,11 @@ export async function selectTasks(queue, action, { state, group }) {
   /** @param {string} cursor */
   async function changeOne(cursor) {
     try {
-      // The cancel of one task works in any state, and the list may be seconds old.
-      const resource = path('channels', queue.id, 'tasks', cursor);
-      if (action === 'cancel' && (await request(resource, { query: { token: queue.token } })).data.state !== state) return;
+      if (action === 'cancel') {
+        // The list may be seconds old.
+        const task = (await request(path('channels', queue.id, 'tasks', cursor), { query: { token: queue.token } })).data;
+        if (task.state !== state || state === 'delayed' && task.due < Date.now() + START_MARGIN_MS) return;
+      }
       const count = await changeTasks(queue, action, cursor);
       changed += count;
     } catch (error) {
