@@ -150,7 +150,8 @@ export async function publishMany(http, items, span) {
   });
   const failure = results.find((result) => result instanceof RelayError);
   if (!failure) return results;
-  if (failure.status === 400) failure.message = `messages[${results.indexOf(failure)}]: ${failure.message}`;
+  const isInvalid = failure.status === 400 || failure.status === 413;
+  if (isInvalid) failure.message = `messages[${results.indexOf(failure)}]: ${failure.message}`;
   // The list contains this error, so an enumerable property would make `JSON.stringify` throw.
   throw Object.defineProperty(failure, 'results', { value: results, enumerable: false });
 }

@@ -134,6 +134,7 @@ describe('with a server', { timeout: 2 * PATIENCE_MS }, () => {
     const [first, failed, held, last] = error.results;
     assert.ok(error instanceof RelayError && error === failed && JSON.stringify(error));
     assert.deepEqual([error.status, held.status, held.isUncertain], [413, 413, false]);
+    assert.match(error.message, /^messages\[1\]: /);
     assert.match(held.message, /An earlier message of the channel has failed/);
     assert.deepEqual(
       [...(await tasksOf(channel)), ...(await tasksOf(other))].map(({ cursor }) => cursor),

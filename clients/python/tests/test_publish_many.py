@@ -102,6 +102,7 @@ def test_a_message_that_exceeds_the_limit_of_a_request_stops_only_its_channel(wr
     error = failure(publish_many, messages)
     assert [isinstance(each, Receipt) for each in error.results] == [True, True, False, True, False, True]
     assert (error is error.results[2], error.status, error.results[4].status) == (True, 413, 413)
+    assert str(error).startswith("messages[2]: ")
     assert str(error.results[4]).startswith("An earlier message of the channel has failed")
     assert (stored(wrs, room), stored(wrs, other)) == (["a"], [*"abc"])
 

@@ -51,7 +51,7 @@ async def publish_many(http: Http, messages: object) -> list[Any]:
         ]
         for index, result in enumerate(results):
             if isinstance(result, RelayError):
-                if result.status == 400:
+                if result.status in (400, 413):
                     result.args = (f"messages[{index}]: {result}",)
                 result.results = results
                 raise result

@@ -310,6 +310,7 @@ pub(crate) fn put_results<'r>(
     match failures.next() {
         None => body.extend_from_slice(br#"{"message":"Success: the messages were sent.""#),
         Some((channel, Problem { detail, .. })) => {
+            let channel = if channel.is_empty() { "no channel" } else { channel };
             put_message(body, &format!("{failed} of {total} messages failed. The first was for {channel}: {detail}"))
         }
     }

@@ -15,7 +15,7 @@ use super::sessions::Outcome;
 use super::spans::Spans;
 use super::update::{Update, effort};
 use super::{feeds, offsets};
-use crate::protocol::{CancelKey, Cancelled, Operation, Refusal, TaskList, Wait, Written};
+use crate::protocol::{CancelKey, Cancelled, Operation, Pauses, Refusal, TaskList, Wait, Written};
 
 /// How long writes to a deleted channel are refused. By then, no shard has a pending write to it.
 pub(super) const DELETED_MS: u64 = 3_600_000;
@@ -85,8 +85,10 @@ impl Header {
             }
             Operation::Run(task) => queue.run_now(update, task),
             Operation::Release { lease, wait, time, pauses } => {
-                let due = match (wait, time) {
-                    (Wait::For(delay_ms), 0) => update.wall_clock.due_at(after(update.now.time, delay_ms)),
+                let due = match (wait, time, pauses) {
+                    (Wait::For(delay_ms), 0, Pauses::Nothing) => {
+                        update.wall_clock.due_at(after(update.now.time, delay_ms))
+                    }
                     _ => update.wall_clock.due(wait, time, update.now.time),
                 };
                 queue.release(update, lease, due, pauses)

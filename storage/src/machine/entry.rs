@@ -120,6 +120,17 @@ impl Entry {
 
 #[cfg(test)]
 mod tests {
+    use crate::protocol::{Request, decode, encode};
+
+    #[test]
+    fn each_format_has_its_switch() {
+        for format in (3..=crate::machine::features::NEWEST_FORMAT).filter(|format| *format != 7) {
+            let (command, request) = (super::Command::UseFormat(format), Request::UseFormat(format));
+            assert_eq!(command.format(), format);
+            assert_eq!((decode(&encode(&command)), decode(&encode(&request))), (Some(command), Some(request)));
+        }
+    }
+
     #[test]
     fn every_entry_round_trips() {
         crate::protocol::round_trips::check::<super::Entry>();

@@ -169,7 +169,7 @@ pub enum Operation {
     Release {
         lease: Lease,
         wait: Wait,
-        /// When it was requested, in milliseconds since 1970. If that is 0, a delay is on log time.
+        /// When it was requested, in milliseconds since 1970. If that is 0, a delay without a pause is on log time.
         time: u64,
         pauses: Pauses,
     },

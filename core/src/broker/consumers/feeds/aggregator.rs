@@ -128,7 +128,7 @@ impl Aggregator {
         has_more.then_some(bus.now)
     }
 
-    /// Asks for a page of the merged rows. The caller repeats a request that the primary could not be sent.
+    /// Asks for a page of the merged rows. If the request cannot be sent to the primary, the caller repeats it.
     pub(super) fn request_page(
         &self,
         bus: &mut Bus,

@@ -141,7 +141,11 @@ impl<W, Q: Boxable> Session<W, Q> {
             let mut key = LeaseKey([0; 32]);
             bus.env.random.fill(&mut key.0);
             send(bus, leader, Request::OfferLeaseKey(key));
-            send(bus, leader, Request::UseFormat(self.format));
+            // The switch to format 7 waits for the nodes' clocks, so it cannot stand in for this one.
+            send(bus, leader, Request::UseFormat(OLDEST_FORMAT));
+            if self.format > OLDEST_FORMAT {
+                send(bus, leader, Request::UseFormat(self.format));
+            }
             self.has_asked_for_format_9 = false;
             self.ask_for_format_9(bus);
         }
