@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -28,6 +29,7 @@ var (
 	token       = os.Getenv("WRS_AUTH_TOKEN")
 	queue       = flag.String("queue", "jobs:mail", "the work queue")
 	provider    = flag.String("provider", "http://127.0.0.1:8000/mail", "where each task is posted")
+	patience    = flag.Duration("provider-timeout", time.Minute, "how long the provider may take")
 	concurrency = flag.Int("concurrency", 4, "how many tasks run at once")
 	lease       = flag.Duration("lease", 30*time.Second, "how long the tasks of a crashed worker wait")
 	stopTimeout = flag.Duration("stop-timeout", 15*time.Second, "how long running tasks may continue after a signal")
@@ -43,17 +45,41 @@ type fields map[string]any
 type task struct {
 	Cursor string // The same in every attempt
 	Lease  string
-	Data   string // Base64, if the task was published as binary
+	Type   string
+	Data   string
+}
+
+// content returns the task as it was published, and its media type.
+func (t task) content() ([]byte, string, error) {
+	switch text := []byte(t.Data); {
+	case t.Type == "binary":
+		decoded, err := base64.StdEncoding.DecodeString(t.Data)
+		return decoded, "application/octet-stream", err
+	case json.Valid(text) && bytes.IndexAny(bytes.TrimSpace(text), "{[") == 0:
+		return text, "application/json", nil
+	default:
+		return text, "text/plain; charset=utf-8", nil
+	}
+}
+
+// client follows no redirect. Go would repeat a POST as a GET without the body, whose 200 would look like a success.
+func client(timeout time.Duration) *http.Client {
+	return &http.Client{Timeout: timeout, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 }
 
 // handle is your code. It must return soon after ctx has ended, and be safe to repeat.
 func handle(ctx context.Context, t task) error {
-	request, err := http.NewRequestWithContext(ctx, http.MethodPost, *provider, strings.NewReader(t.Data))
+	body, contentType, err := t.content()
 	if err != nil {
 		return err
 	}
+	request, err := http.NewRequestWithContext(ctx, http.MethodPost, *provider, bytes.NewReader(body))
+	if err != nil {
+		return err
+	}
+	request.Header.Set("Content-Type", contentType)
 	request.Header.Set("Idempotency-Key", t.Cursor)
-	response, err := http.DefaultClient.Do(request)
+	response, err := client(*patience).Do(request)
 	if err != nil {
 		return err
 	}
@@ -203,7 +229,7 @@ func post(url string, body fields, timeout time.Duration) ([]task, time.Duration
 		return nil, 0, err
 	}
 	request.Header.Set("Authorization", "Bearer "+token)
-	response, err := (&http.Client{Timeout: timeout}).Do(request)
+	response, err := client(timeout).Do(request)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -211,14 +237,18 @@ func post(url string, body fields, timeout time.Duration) ([]task, time.Duration
 
 	var content struct {
 		Message string
-		Data    []task
+		Data    json.RawMessage // A list only in the response to a request for leases
 	}
 	// A proxy sends its own responses, which confirm and refuse nothing.
 	isFromWrs := json.NewDecoder(response.Body).Decode(&content) == nil && content.Message != ""
 	isProblem := response.Header.Get("Content-Type") == "application/problem+json"
 	switch status := response.StatusCode; {
 	case status == http.StatusOK && isFromWrs:
-		return content.Data, 0, nil
+		var tasks []task
+		if bytes.HasPrefix(content.Data, []byte("[")) {
+			err = json.Unmarshal(content.Data, &tasks)
+		}
+		return tasks, 0, err
 	case status == http.StatusTooManyRequests:
 		return nil, retryAfter(response, time.Second), errors.New(response.Status)
 	case isFromWrs && isProblem && status < 500 && status != http.StatusRequestTimeout:

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import pathlib
+import re
 import signal
 import subprocess
 import threading
@@ -21,6 +22,7 @@ from wrs_client.testing import Server
 # The status, the headers and the body.
 type Response = tuple[int, dict[str, str], bytes]
 OK: Response = (200, {}, b"")
+REDIRECT: Response = (302, {"Location": "/login"}, b"")
 
 
 @pytest.fixture(scope="module")
@@ -40,10 +42,20 @@ def wrs(binary: str) -> Iterator[Server]:
             yield server
 
 
-def serve(stack: ExitStack, respond: Callable[[str, bytes], Response]) -> str:
+def serve(stack: ExitStack, respond: Callable[[str, bytes], Response], posted: dict[bytes, str] | None = None) -> str:
+    """`posted` gets the Content-Type of each body."""
+
     class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(b'{"message":"Please log in."}')
+
         def do_POST(self) -> None:
-            status, headers, body = respond(self.path, self.rfile.read(int(self.headers["Content-Length"])))
+            content = self.rfile.read(int(self.headers["Content-Length"]))
+            if posted is not None:
+                posted[content] = self.headers["Content-Type"]
+            status, headers, body = respond(self.path, content)
             with contextlib.suppress(ConnectionError):
                 self.send_response(status)
                 for name, value in headers.items():
@@ -57,20 +69,28 @@ def serve(stack: ExitStack, respond: Callable[[str, bytes], Response]) -> str:
     return f"http://127.0.0.1:{server.server_port}"
 
 
+def stop_without_failed_requests(worker: Process) -> None:
+    """The worker reports its last outcome before it exits, so its log is complete."""
+    worker.stop(signal.SIGTERM)
+    assert [line for line in worker.lines if re.search(r"retrying|of task \S+ has failed", line)] == []
+    assert worker.process.returncode == 0, worker.lines
+
+
 class Trial:
     """A queue, and a provider that responds by the task's data. It keeps the task `slow` until `finish` is set."""
 
     def __init__(self, stack: ExitStack, wrs: Server, program: pathlib.Path) -> None:
         self.stack, self.wrs, self.program, self.queue = stack, wrs, program, unique("jobs")
         self.received: list[str] = []
+        self.posted: dict[bytes, str] = {}
         self.finish = threading.Event()
         stack.callback(self.finish.set)
 
     def _provide(self, _path: str, body: bytes) -> Response:
-        self.received.append(body.decode())
+        self.received.append(body.decode(errors="replace"))
         if body == b"slow":
             self.finish.wait()
-        responses: dict[bytes, Response] = {b"bad": (500, {}, b""), b"throttled": (429, {"Retry-After": "600"}, b"")}
+        responses: dict[bytes, Response] = {b"bad": (500, {}, b""), b"moved": REDIRECT, b"throttled": (429, {"Retry-After": "600"}, b"")}
         return responses.get(body, OK)
 
     def forward(self, path: str, body: bytes) -> Response:
@@ -78,10 +98,10 @@ class Trial:
         return response.status_code, {"Content-Type": response.headers["Content-Type"]}, response.content
 
     def start(self, *flags: str, nodes: list[str] | None = None, token: str | None = None) -> Process:
-        command = [str(self.program), "-queue", self.queue, "-provider", serve(self.stack, self._provide), *flags]
+        command = [str(self.program), "-queue", self.queue, "-provider", serve(self.stack, self._provide, self.posted), *flags]
         return Process(self.stack, command, {"RELAY_URLS": ",".join(nodes or [self.wrs.url]), "WRS_AUTH_TOKEN": token or self.wrs.api_token})
 
-    def add(self, data: str) -> str:
+    def add(self, data: object) -> str:
         return str(self.wrs.relay.publish(self.queue, data).cursor)
 
     def add_slow(self) -> str:
@@ -91,6 +111,10 @@ class Trial:
 
     def state(self) -> Any:
         return self.wrs.relay.request("GET", f"/channels/{self.queue}")["data"]
+
+    def wait_for_error(self, cursor: str, part: str) -> None:
+        error = lambda: getattr(self.wrs.relay.task(self.queue, cursor), "error", None)
+        eventually(lambda: part in (error() or ""), error)
 
     def wait_for(self, **totals: int) -> None:
         eventually(lambda: totals.items() <= self.state()["totals"].items(), self.state)
@@ -104,10 +128,37 @@ def trial(stack: ExitStack, wrs: Server, program: pathlib.Path) -> Trial:
 def test_a_task_succeeds_or_fails_with_its_error(trial: Trial) -> None:
     trial.add("good")
     cursor = trial.add("bad")
-    trial.start()
+    worker = trial.start("-lease", "1h")
     trial.wait_for(succeeded=1)
-    error = lambda: getattr(trial.wrs.relay.task(trial.queue, cursor), "error", None)
-    eventually(lambda: error() == "the provider has responded with 500 Internal Server Error", error)
+    trial.wait_for_error(cursor, "the provider has responded with 500 Internal Server Error")
+    stop_without_failed_requests(worker)
+
+
+def test_a_task_is_posted_as_it_was_published(trial: Trial) -> None:
+    for data in ('{"to":"ada"}', "{josé", "42", b"\x00\xff"):
+        trial.add(data)
+    trial.start()
+    trial.wait_for(succeeded=4)
+    text = "text/plain; charset=utf-8"
+    assert trial.posted == {b'{"to":"ada"}': "application/json", "{josé".encode(): text, b"42": text, b"\x00\xff": "application/octet-stream"}
+
+
+def test_a_redirect_of_the_provider_fails_the_attempt(trial: Trial) -> None:
+    trial.start()
+    trial.wait_for_error(trial.add("moved"), "the provider has responded with 302 Found")
+
+
+def test_a_silent_provider_fails_the_attempt(trial: Trial) -> None:
+    trial.start("-provider-timeout", "100ms")
+    trial.wait_for_error(trial.add("slow"), "Client.Timeout exceeded")
+
+
+def test_a_redirect_in_front_of_wrs_confirms_nothing(trial: Trial) -> None:
+    redirecting = serve(trial.stack, lambda path, body: REDIRECT if path.endswith("/ack") else trial.forward(path, body))
+    trial.add("good")
+    worker = trial.start("-concurrency", "1", "-lease", "1h", nodes=[redirecting, trial.wrs.url])
+    trial.wait_for(succeeded=1, failed=0)
+    worker.logged("retrying: 302 Found")
 
 
 def test_a_task_that_outlasts_its_lease_is_extended(trial: Trial) -> None:
@@ -130,8 +181,9 @@ def test_a_cancelled_task_ends_its_handler(trial: Trial) -> None:
 
 def test_a_429_of_the_provider_pauses_the_queue_and_uses_no_attempt(trial: Trial) -> None:
     trial.add("throttled")
-    trial.start()
+    worker = trial.start("-lease", "1h")
     eventually(lambda: trial.state()["paused"], trial.state)
+    stop_without_failed_requests(worker)
     assert tasks(trial.wrs, trial.queue) == [("delayed", 0)]
     assert trial.state()["pausedUntil"] / 1000 == pytest.approx(time.time() + 600, abs=2 * PATIENCE)
 
