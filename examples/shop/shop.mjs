@@ -90,6 +90,7 @@ export async function finishOrder(db, { id, customer }, status) {
 
 app.post('/api/orders/:id/cancel', async (request, response) => {
   const order = { id: Number(request.params.id), customer: request.session.user };
+  if (!/^\d+$/.test(request.params.id) || order.id >= 2 ** 31) return response.sendStatus(404);
   const isCancelled = await transaction((db) => finishOrder(db, order, 'cancelled'));
   response.status(isCancelled ? 200 : 409).json({});
 });

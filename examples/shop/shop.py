@@ -85,7 +85,7 @@ def finish_order(db: Database, order: Json, status: str) -> bool:
     )
     return True
 
-@app.post("/api/orders/<int:order_id>/cancel")
+@app.post("/api/orders/<int(max=2147483647):order_id>/cancel")
 def cancel_order(order_id: int) -> tuple[Json, int]:
     with connect() as db:
         is_cancelled = finish_order(db, {"id": order_id, "customer": current_user()}, "cancelled")

@@ -20,5 +20,6 @@ export const expire = (task) => transaction((db) => finishOrder(db, task.json(),
 
 if (import.meta.main) {
   const relay = new Relay(RELAY_URLS, process.env.WRS_AUTH_TOKEN);
+  console.log('The worker has started.');
   await Promise.all([relay.work('jobs:payments', pay, { concurrency: 4 }), relay.work('jobs:deadlines', expire)]);
 }

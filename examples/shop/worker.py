@@ -25,6 +25,7 @@ def expire(task: Task) -> None:
 async def main() -> None:
     # The handlers block, so each runs in a thread.
     async with AsyncRelay(RELAY_URLS, os.environ["WRS_AUTH_TOKEN"]) as relay:
+        print("The worker has started.", flush=True)
         await asyncio.gather(
             relay.work("jobs:payments", lambda task: asyncio.to_thread(pay, task), concurrency=4),
             relay.work("jobs:deadlines", lambda task: asyncio.to_thread(expire, task)),

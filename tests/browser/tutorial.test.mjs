@@ -24,6 +24,12 @@ const LANGUAGES = {
 const soon = (read, wanted) => eventually(read, wanted, 2 * PATIENCE_MS);
 const shows = (page, orders) => soon(async () => (await page.locator('#orders li').allTextContents()).map((text) => text.replace(/ (Cancel)?$/, '')), orders);
 const select = (page, name) => page.getByRole('button', { name }).click();
+
+async function alertAfter(page, action) {
+  const read = (dialog) => dialog.dismiss().then(() => dialog.message());
+  return (await Promise.all([page.waitForEvent('dialog').then(read), action()]))[0];
+}
+
 const isAddition = (line) => FILE.exec(`${line}\n`)?.[1];
 
 test('the tutorial is short, and examples/shop has no file beyond it', () => {
@@ -117,11 +123,21 @@ describe('the tutorial', { skip: withoutChromium }, () => {
     assert.equal((await fetch(`${reader.url}/channels/user:ada/messages?token=${token}`)).status, 403);
     assert.deepEqual(await (await jose.request.get(`${reader.backendUrl}/api/orders`)).json(), []);
     assert.equal((await jose.request.post(`${reader.backendUrl}/api/orders/2/cancel`)).status(), 409);
+    for (const id of ['abc', '1.5', '2147483648', '99999999999']) {
+      assert.equal((await jose.request.post(`${reader.backendUrl}/api/orders/${id}/cancel`)).status(), 404, id);
+    }
+    // A browser would follow this with a GET, which succeeds.
+    const redirect = { status: 302, headers: { location: '/api/token' } };
+    await jose.route('**/api/orders', (route) => route.request().method() === 'POST' ? route.fulfill(redirect) : route.continue());
+    assert.equal(await alertAfter(jose, () => select(jose, 'Order tea')), 'Failed to fetch');
     await select(jose, 'Log out');
     await jose.getByPlaceholder('Name').waitFor();
     assert.equal((await jose.request.get(`${reader.backendUrl}/api/orders`)).status(), 401);
+    await shows(ada, ['#1 gift: paid', '#2 tea: unpaid']);
+    const outdated = await ada.evaluateHandle(() => document.querySelector('#orders button'));
     await select(ada, 'Cancel');
     await shows(ada, ['#1 gift: paid', '#2 tea: cancelled']);
+    assert.match(await alertAfter(ada, () => outdated.evaluate((button) => button.click())), /already paid, cancelled or expired/);
     await soon(() => Promise.all(lists.map(count)), [0, 0]);
     return lists;
   }
@@ -129,6 +145,7 @@ describe('the tutorial', { skip: withoutChromium }, () => {
   async function charge(guide, ada, lists) {
     const earlier = ['#1 gift: paid', '#2 tea: cancelled', '#3 tea: paid'];
     await worker.restart();
+    await soon(() => worker.output().includes('The worker has started.') || worker.output(), true);
     await select(ada, 'Order tea');
     await shows(ada, earlier);
     await soon(() => count(lists[1]), 0);
@@ -147,7 +164,8 @@ describe('the tutorial', { skip: withoutChromium }, () => {
     for (const running of [worker, backend, server]) await running.stop();
     const lines = await guide.next(/seeds/);
     reader.edit('wrs.toml', (text) => lines + text);
-    const nodes = reader.terminal(`source env.sh\n${await guide.next(/can-stop/)}echo "first=$first second=$second third=$third;"; wait`);
+    const start = await guide.next(/can-stop/);
+    const nodes = reader.terminal(`source env.sh\n${start}echo "first=$first second=$second third=$third;"; wait`);
     const variables = () => /^first=.*;/m.exec(nodes.output)?.[0];
     await soon(() => Boolean(variables()) || nodes.output, true);
     const crash = await guide.next(/kill -9/);
@@ -161,6 +179,11 @@ describe('the tutorial', { skip: withoutChromium }, () => {
     await soon(async () => (await run(list)).match(/piano|tea/g), ['piano']);
     await run(variables() + await guide.next(/kill \$second/));
     await soon(() => nodes.code(), 0);
+
+    reader.terminal(`source env.sh\n${start.replace(/^(until|.*openssl) .*\n/gm, '')}wait`);
+    await soon(async () => (await run(`${list.trim()} || true`)).match(/piano|tea\b/g), ['piano']);
+    const unversioned = 'data data-2 data-3 env.sh secrets/session';
+    assert.equal(await run(`git init --quiet && git check-ignore ${unversioned} | xargs`), `${unversioned}\n`);
   }
 
   for (const [name, { other, passed }] of Object.entries(LANGUAGES)) {

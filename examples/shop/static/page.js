@@ -5,7 +5,8 @@ const $ = (id) => document.getElementById(id);
 
 /** @param {string} path @param {RequestInit} [options] */
 async function api(path, options) {
-  const response = await fetch(`/api${path}`, { cache: 'no-store', headers: { 'Content-Type': 'application/json' }, ...options });
+  const response = await fetch(`/api${path}`, { cache: 'no-store', redirect: 'error', headers: { 'Content-Type': 'application/json' }, ...options });
+  if (response.status === 409) throw new Error('This order is already paid, cancelled or expired.');
   if (!response.ok) throw new Error(`The request has failed with ${response.status}.`);
   return response.json();
 }
