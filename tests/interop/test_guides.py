@@ -18,11 +18,13 @@ TESTS = [path for pattern in ("browser/*.mjs", "interop/test_*.py") for path in 
 
 def test_every_guide_with_code_is_followed() -> None:
     followed = {page for path in TESTS for page in re.findall(r"""reader\.follow\(['"]([\w/-]+)['"]""", path.read_text())}
-    assert followed == {page for page in GUIDES + EXAMPLES if code_blocks(page)}
+    # examples.md has no steps to follow. client_users.test.mjs runs its two samples.
+    assert len(code_blocks("examples")) == 2
+    assert followed | {"examples"} == {page for page in GUIDES + EXAMPLES if code_blocks(page)}
 
 
 def test_every_command_of_the_examples_is_that_of_their_readme() -> None:
-    """examples.md has only a table. The browser tests start the examples with the commands of examples/README.md."""
+    """The browser tests start the examples with the commands of examples/README.md."""
     commands = re.findall(r"\| `(examples/.+?)` \|", (ROOT / "docs/examples.md").read_text())
     readme = (ROOT / "examples/README.md").read_text()
     assert commands and [command for command in commands if not re.search(rf"^{re.escape(command)}( +#.*)?$", readme, re.MULTILINE)] == []
