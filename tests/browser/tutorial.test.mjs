@@ -124,7 +124,8 @@ describe('the tutorial', { skip: withoutChromium }, () => {
     assert.deepEqual(await (await jose.request.get(`${reader.backendUrl}/api/orders`)).json(), []);
     assert.equal((await jose.request.post(`${reader.backendUrl}/api/orders/2/cancel`)).status(), 409);
     for (const id of ['abc', '1.5', '2147483648', '99999999999']) {
-      assert.equal((await jose.request.post(`${reader.backendUrl}/api/orders/${id}/cancel`)).status(), 404, id);
+      // In Flask, the route for static files matches any path, but only for GET.
+      assert.match(String((await jose.request.post(`${reader.backendUrl}/api/orders/${id}/cancel`)).status()), /^40[45]$/, id);
     }
     // A browser would follow this with a GET, which succeeds.
     const redirect = { status: 302, headers: { location: '/api/token' } };
