@@ -23,8 +23,12 @@ TASKS = 20_000
 BATCH = 100
 NOTE = "x" * 160
 # Each kind of task has a queue in the namespace of its name.
-QUEUES: dict[str, dict[str, object]] = {"plain": {}, "ordered": {}, "unordered": {"ordered": False, "groupSize": 100_000}}
-NAMESPACES = {name: {"pattern": "work-queue", "queue": queue} for name, queue in (QUEUES | {"jobs": {}}).items()}
+NAMESPACES = {
+    "plain": {"pattern": "work-queue"},
+    "ordered": {"pattern": "work-queue"},
+    "unordered": {"pattern": "work-queue", "queue": {"ordered": False, "groupSize": 100_000}},
+    "jobs": {"pattern": "work-queue"},
+}
 PUTS_PER_SECOND_MIN = 1000
 RUNS_SECONDS_MAX = 50
 
