@@ -383,13 +383,13 @@ impl Control {
     /// Writes the broker's messages for other nodes to the links, unless they wait for the end of the iteration. Returns
     /// whether one could not be written, in which case the broker may have new events.
     pub(super) fn send_link_messages(&mut self, io: &mut Io) -> bool {
-        let count = io.broker.to_nodes().len();
+        let count = io.broker.link_messages().len();
         if count == 0 || count < BATCH_MAX && self.is_batching() {
             self.has_batch |= count > 0;
             return false;
         }
         let mut unsent = None;
-        while let Some((node, link_message)) = io.broker.to_nodes().pop_front() {
+        while let Some((node, link_message)) = io.broker.link_messages().pop_front() {
             if !self.links.send_message(io.cx.now, node, &link_message) && io.broker.members().node_of(node).is_some() {
                 io.broker.metrics_mut().increase(Counter::MessageUnsendable, 1);
                 unsent = Some(node);

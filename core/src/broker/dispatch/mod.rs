@@ -76,7 +76,7 @@ impl Broker {
 
     /// On shard 0: the messages for other nodes.
     #[inline]
-    pub(crate) fn to_nodes(&mut self) -> &mut VecDeque<(NodeSession, LinkMessage)> {
+    pub(crate) fn link_messages(&mut self) -> &mut VecDeque<(NodeSession, LinkMessage)> {
         &mut self.shared.router.to_nodes
     }
 

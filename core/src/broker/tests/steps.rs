@@ -441,7 +441,7 @@ fn subscribers_that_arrive_between_epochs_get_their_first_pages_in_turns_on_a_qu
     rig.iterations_until(|rig| rig.broker.step_timer.is_none());
     let mut admitted = 0;
     rig.finish_in_steps(grants.len(), |rig, _| {
-        for (_, message) in std::mem::take(rig.broker.to_nodes()) {
+        for (_, message) in std::mem::take(rig.broker.link_messages()) {
             if let LinkMessage::Read { channel, epoch, request } = message {
                 let log = history::HistoryLog::new(LogId::of_bits(1));
                 let page = Box::new(log.page(request.ticket, &request.wanted, 0, rig.now));
@@ -458,9 +458,9 @@ fn a_wake_up_crosses_a_link() {
     let mut rig = Rig::new(2);
     let channel = rig.create(Pattern::PubSub, None, HISTORY).channel();
     rig.receive(OTHER, LinkMessage::Interest { channel });
-    rig.broker.to_nodes().clear();
+    rig.broker.link_messages().clear();
     rig.command(NodeCommand::FirstBatch(channel));
-    let ((_, message), mut bytes) = (rig.broker.to_nodes().pop_front().unwrap(), bytes::BytesMut::new());
+    let ((_, message), mut bytes) = (rig.broker.link_messages().pop_front().unwrap(), bytes::BytesMut::new());
     assert_eq!(message.encode(Time::ZERO, &mut bytes).unwrap().bytes(), 0);
     assert_eq!(LinkMessage::decode(bytes.freeze(), Time::ZERO), Some(message));
 }

@@ -135,7 +135,7 @@ impl Node {
             node.receive(LinkMessage::Interest { channel });
         }
         node.settle();
-        node.shards[0].broker.to_nodes().clear();
+        node.shards[0].broker.link_messages().clear();
         for sender in &node.senders {
             node.shards[HERE].call(|broker, cx| broker.disconnect(cx, sender, FROM));
         }
@@ -161,7 +161,7 @@ impl Node {
             LinkMessage::Disinterest { channel, .. } => Some(*channel),
             _ => None,
         };
-        self.shards[0].broker.to_nodes().iter().filter_map(withdrawal).collect()
+        self.shards[0].broker.link_messages().iter().filter_map(withdrawal).collect()
     }
 
     /// Publishes at the channel's primary, and returns the connections that get the message.
