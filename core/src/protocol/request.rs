@@ -203,9 +203,10 @@ pub(super) fn check_due_time(broker: &Broker, time: u64) -> Result<(), Problem> 
     api::options::task::check_time(time, broker.millis())
 }
 
+/// Checks an option of a publish or of a worker's command. The operation itself needs no manager, so the error has no code of its own.
 pub(super) fn require_manager(grant: &Grant, what: &str) -> Result<(), Problem> {
     let detail = || format!("{what} requires the API token, or the queue's own token.").into();
-    grant.check_manager().map_err(|denied| Problem { detail: detail(), ..denied.into() })
+    grant.check_manager().map_err(|denied| Problem { detail: detail(), code: None, ..denied.into() })
 }
 
 /// The error for a change that some node could not read.
