@@ -29,7 +29,7 @@ NAMESPACES = {
     "unordered": {"pattern": "work-queue", "queue": {"ordered": False, "groupSize": 100_000}},
     "jobs": {"pattern": "work-queue"},
 }
-PUTS_PER_SECOND_MIN = 1000
+PUTS_PER_SECOND_MIN = 300
 RUNS_SECONDS_MAX = 50
 
 

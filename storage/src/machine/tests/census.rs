@@ -26,7 +26,7 @@ fn names(groups: Vec<GroupInfo>) -> Vec<String> {
     groups.into_iter().map(|group| group.name).collect()
 }
 
-/// The deletion of the queue takes several steps, each of which counts rows.
+/// The deletion of the queue takes several steps. One seed stops after the second, and another finishes it.
 #[test]
 fn replicas_have_the_same_rows_whenever_they_flush() {
     for seed in 0..4 {
@@ -44,12 +44,15 @@ fn replicas_have_the_same_rows_whenever_they_flush() {
             }
             if seed >= 2 {
                 store.write(Operation::Delete).unwrap();
-                store.apply(None);
+                let steps = if seed == 2 { 1 } else { 9 };
+                for _ in 0..steps {
+                    store.apply(None);
+                }
             }
             store.reopen();
             store.map.rows
         });
-        assert!(flushing == caching && flushing.len() > 100, "seed {seed}");
+        assert!(flushing == caching && (flushing.len() > 100) == (seed < 3), "seed {seed}");
     }
 }
 
