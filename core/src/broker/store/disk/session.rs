@@ -141,7 +141,7 @@ impl<W, Q: Boxable> Session<W, Q> {
             let mut key = LeaseKey([0; 32]);
             bus.env.random.fill(&mut key.0);
             send(bus, leader, Request::OfferLeaseKey(key));
-            // The switch to format 7 waits for the nodes' clocks, so it cannot stand in for this one.
+            // The switch to format 7 waits for the nodes' clocks, so the oldest format is requested too.
             send(bus, leader, Request::UseFormat(OLDEST_FORMAT));
             if self.format > OLDEST_FORMAT {
                 send(bus, leader, Request::UseFormat(self.format));
