@@ -33,6 +33,8 @@ struct Lane {
     rows: usize,
     /// How many of its first rows the last holder of the lease may have sent.
     doubts: usize,
+    /// Whether this holder has logged why its rows wait.
+    is_logged: bool,
 }
 
 #[derive(Debug)]
@@ -117,7 +119,15 @@ impl Lanes {
                 return None;
             }
             let (due, stream, doubts) = (now + PAUSE_MIN, Stream::Retry, self.doubts);
-            let lane = Lane { due: Some(due), pause: PAUSE_MIN, stream, from: i64::MIN + 1, rows: 1, doubts };
+            let lane = Lane {
+                due: Some(due),
+                pause: PAUSE_MIN,
+                stream,
+                from: i64::MIN + 1,
+                rows: 1,
+                doubts,
+                is_logged: false,
+            };
             self.lanes.insert(name.to_owned(), lane);
             self.set_due(stream, due.min(self.due(stream)));
         }
@@ -130,6 +140,11 @@ impl Lanes {
             lane.from = lane.from.min(id);
             lane.rows += 1;
         }
+    }
+
+    /// Rows of a lane have failed. Returns whether that must be logged, which it is once per lane.
+    pub(crate) fn on_failed(&mut self, name: &str) -> bool {
+        self.lanes.get_mut(name).is_none_or(|lane| !std::mem::replace(&mut lane.is_logged, true))
     }
 
     /// Takes the lanes for a round. Half of it is for those that have been stuck for long, and half for the others, so that neither kind
@@ -183,7 +198,7 @@ impl Lanes {
     pub(crate) fn put_back(&mut self, now: Time, start: Time, name: &str, progress: Progress) {
         let has_room = self.has_room_for_page();
         let Some(lane) = self.lanes.get_mut(name).filter(|lane| lane.due.is_none()) else { return };
-        let Progress { left, is_stuck, is_late, is_refused } = progress;
+        let Progress { left, is_stuck, is_late, is_refused, .. } = progress;
         if is_stuck && left == 0 && !has_room && self.unlisted.is_some() {
             self.lanes.remove(name);
             return self.overflow();

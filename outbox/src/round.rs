@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
+use crate::interface::Note;
 use crate::notes::Notes;
 use crate::row::{Command, Guard, Message, NEW, REFUSED, Row, WAIT, too_large};
 use crate::settings::Settings;
@@ -22,7 +23,7 @@ const BODY_START: &[u8] = b"{\"messages\":[";
 const BODY_END: &[u8] = b"]}";
 
 /// What a round has done for a waiting lane. If nothing is set, it had no time for it.
-#[derive(Clone, Copy, Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub(crate) struct Progress {
     /// The number of rows that have left it.
     pub(crate) left: usize,
@@ -32,6 +33,8 @@ pub(crate) struct Progress {
     pub(crate) is_late: bool,
     /// Whether the channel has shown that it does not have the lane's rows.
     pub(crate) is_refused: bool,
+    /// The rows that have failed in it, or that enter it because they have failed.
+    pub(crate) failures: Note,
 }
 
 /// What a row waits for.
@@ -353,8 +356,9 @@ impl Round {
                     && matches!(result.code.as_deref(), None | Some("unavailable" | "not-confirmed"));
                 // A channel that has only had too many rows for one request is no cause for a warning.
                 let is_moving = is_late && self.published.iter().any(|row| row.channel == entry.row.channel);
-                if entry.row.lane == NEW && !is_moving {
-                    notes.waiting.add(&entry.row, &result.error());
+                if !is_moving {
+                    let lane = if entry.row.lane == NEW { entry.lane(hold) } else { entry.row.lane.clone() };
+                    self.progress.entry(lane).or_default().failures.add(&entry.row, &result.error());
                 }
                 self.lacks_storage |= result.code.as_deref() == Some("storage-unavailable");
                 entry.is_uncertain = result.status >= 500 && result.status != 503;
@@ -382,7 +386,7 @@ impl Round {
         receipt.repeated && entry.message.key.is_none() && self.cancelled.contains(&entry.lane(Hold::Group))
     }
 
-    /// Ends a complete round. Returns the changes of the rows that stay in the table, and what has become of each lane that was read.
+    /// Ends a complete round. Returns the changes of the rows that stay in the table, and what has become of each lane.
     pub(crate) fn finish(mut self) -> (Vec<Move>, BTreeMap<String, Progress>) {
         let mut held = std::mem::take(&mut self.held);
         held.sort_by(|(_, a), (_, b)| (&a.row.lane, a.row.id).cmp(&(&b.row.lane, b.row.id)));

@@ -433,8 +433,13 @@ impl Tenure {
                 if cx.deletions.blocked().is_empty() {
                     self.floor.on_removed(&slot.ids);
                 }
+                for (lane, Progress { failures, .. }) in &slot.progress {
+                    if failures.count > 0 && self.lanes.on_failed(lane) {
+                        cx.notes.waiting = Note { count: cx.notes.waiting.count + failures.count, ..failures.clone() };
+                    }
+                }
                 for LaneRead { lane, .. } in &slot.reads {
-                    self.lanes.put_back(now, slot.start, lane, slot.progress.get(lane).copied().unwrap_or_default());
+                    self.lanes.put_back(now, slot.start, lane, slot.progress.get(lane).cloned().unwrap_or_default());
                 }
                 if stream != Stream::New && slot.progress.values().all(|progress| progress.left == 0) {
                     slot.next = now + ((now - slot.start) * REST_FACTOR).min(REST_MAX);

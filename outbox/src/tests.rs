@@ -5,14 +5,17 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::deletions::Deletions;
 use crate::floor::Floor;
-use crate::interface::PATIENCE;
+use crate::interface::{Action, Metrics, PATIENCE};
 use crate::notes::Notes;
+use crate::ownership::Holder;
 use crate::round::Round;
-use crate::row::{Guard, Message, REFUSED, Row};
+use crate::row::{Guard, Message, NEW, REFUSED, Row};
 use crate::settings::Settings;
 use crate::sql::{Tables, literal};
-use crate::statement::Move;
+use crate::statement::{Move, Reply, Statement};
+use crate::tenure::{Context, Tenure};
 
 const BODY_MAX: usize = 1 << 20;
 
@@ -189,6 +192,51 @@ fn a_round_that_runs_out_of_time_leaves_the_rest_of_a_channel_with_full_groups_t
     round.on_response(200, response, false, &mut notes).unwrap();
     assert_eq!(round.next_request(BODY_MAX, PATIENCE, PATIENCE, &mut notes), None);
     assert_eq!(moves(&finish(round)), [(1, "wait q 1"), (2, "wait q"), (3, "wait q")]);
+}
+
+#[test]
+fn a_row_that_first_fails_in_its_lane_is_logged_once() {
+    let (deletions, notes, metrics) = (Deletions::default(), Notes::default(), Metrics::default());
+    let mut cx = Context { settings: settings(), deletions, notes, metrics };
+    let mut tenure = Tenure::new(Duration::ZERO, Holder(String::new()), None, &cx.settings);
+    let (mut table, mut requests, mut now) = (rows("q q"), 0, Duration::ZERO);
+    while requests < 5 {
+        now += Duration::from_millis(10);
+        assert!(now < Duration::from_secs(60), "the row is not retried");
+        if let Some((source, statement)) = tenure.next_statement(now, &mut cx) {
+            let reply = match &statement {
+                Statement::Renew { .. } => Reply::Renewed(1, Vec::new()),
+                Statement::Survey { .. } => Reply::Counted(cx.metrics.counts, None),
+                Statement::ListLanes { .. } | Statement::Occupied(_) => Reply::Lanes(BTreeSet::new()),
+                Statement::Wait { .. } => Reply::Found(false),
+                Statement::ReadNew { .. } => Reply::Rows(table.iter().filter(|row| row.lane == NEW).cloned().collect()),
+                Statement::ReadLanes(_) => Reply::Rows(table.clone()),
+                Statement::Delete(_) => {
+                    cx.deletions.on_result(now, source, Ok(Reply::Locked(BTreeSet::new())), &mut cx.notes);
+                    continue;
+                }
+                Statement::Move { moves, .. } => {
+                    table = vec![Row { lane: moves[0].lane.clone(), ..table[1].clone() }];
+                    Reply::Locked(BTreeSet::new())
+                }
+                other => panic!("{other:?}"),
+            };
+            tenure.on_result((now, now), (source, statement), Ok(reply), &mut cx).unwrap();
+        }
+        let mut actions = Vec::new();
+        tenure.advance(now, &mut cx, &mut actions);
+        if let Some(Action::Send(stream, _)) = actions.pop() {
+            // The first request runs out of time after one row, which is no cause for a warning.
+            let (results, duration) = match requests {
+                0 => (json!([{"status": 200}, {"status": 503}]), PATIENCE),
+                _ => (json!([{"status": 503, "code": "queue-full", "detail": "Why."}]), Duration::ZERO),
+            };
+            (requests, now) = (requests + 1, now + duration);
+            let body = json!({"data": results}).to_string().into_bytes();
+            tenure.on_response(now, stream, Ok((200, body)), &mut cx).unwrap();
+        }
+    }
+    assert_eq!((cx.notes.waiting.count, cx.notes.waiting.reason.as_str()), (1, "503 queue-full: Why."));
 }
 
 #[test]

@@ -260,6 +260,12 @@ def test_waiting_rows_that_are_copied_into_the_table_are_published(stack: ExitSt
     assert node.stored("log:copied") == ["copied"]
 
 
+def test_a_new_holder_logs_why_rows_wait(stack: ExitStack, binary: str, db: Database, tmp_path: pathlib.Path) -> None:
+    db.query("INSERT INTO wrs_outbox (channel, data, lane) VALUES ('log2:left', '', 'wait log2:left')")
+    [node] = Deployment(stack, binary, tmp_path, WRS_OUTBOX=db.url()).nodes
+    node.server.logged("outbox-rows-waiting.*log2:left.*no-channel")
+
+
 def test_a_silent_first_host_is_passed_over(stack: ExitStack, binary: str, db: Database) -> None:
     silent = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
     status, output = check(binary, db.url("connect_timeout=1", f"127.0.0.1:{silent.getsockname()[1]},localhost"))

@@ -267,7 +267,7 @@ events! {
     Info "outbox-lease-ended" OutboxLeaseEnded { reason: String }
     /// Rows were refused for good, the last one on this channel.
     Warn "outbox-rows-refused" OutboxRowsRefused { count: u64, channel: String, reason: String }
-    /// New rows could not be published for now, the last one on this channel.
+    /// Rows could not be published for now, the last one on this channel.
     Warn "outbox-rows-waiting" OutboxRowsWaiting { count: u64, channel: String, reason: String }
     /// Rows are published again although their channel cannot tell whether it has them, so they may be repeated.
     Warn "outbox-outcome-unknown" OutboxOutcomeUnknown { count: u64, channel: String, reason: String }
