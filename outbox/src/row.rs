@@ -143,7 +143,7 @@ impl Message {
             return Err(format!("413 too-large: The options exceed {OPTIONS_BYTES_MAX} bytes."));
         }
         // Many libraries encode a text for a column of JSON once more.
-        let decoded = serde_json::from_str::<String>(options).ok();
+        let decoded = options.starts_with('"').then(|| serde_json::from_str::<String>(options).ok()).flatten();
         let options: Option<BTreeMap<String, &RawValue>> = serde_json::from_str(decoded.as_deref().unwrap_or(options))
             .map_err(|_| malformed("The options must be a JSON object."))?;
         // A cancel makes PostgreSQL read the options of waiting rows, and it fails for some escapes.

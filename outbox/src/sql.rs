@@ -24,6 +24,8 @@ pub use tables::Tables;
 pub const TIMEOUT: Duration = Duration::from_secs(15);
 /// Rows with at most this much data are read without adding up their sizes, which would double the cost of the read.
 const SMALL_BYTES: usize = 2 << 10;
+/// A quick deletion takes 32 bytes for each id in its range, so it is used only while there are at most this many ids per row.
+const IDS_PER_ROW_MAX: usize = 8;
 /// The most rows that a survey counts.
 const SURVEY_ROWS_MAX: usize = 1_000_000;
 /// The pause between two looks of a statement that waits for a row, in seconds. It is three times the last look if that is longer.
@@ -116,6 +118,19 @@ fn is_in(Scope { floor, stragglers, skipped }: &Scope) -> String {
         condition += &format!(" AND {} NOT IN (SELECT {})", channel(), texts(skipped));
     }
     condition
+}
+
+/// The first and the last id of new rows, and a key for each id in between, in hexadecimal. A missing id repeats the key of the next row.
+pub(crate) fn keys_by_id(rows: &[Row]) -> Option<(i64, i64, String)> {
+    let mut sorted =
+        rows.iter().map(|row| (row.lane == NEW).then_some((row.id, &row.key))).collect::<Option<Vec<_>>>()?;
+    sorted.sort_unstable();
+    let (first, last, mut keys) = (sorted.first()?.0, sorted.last()?.0, Vec::new());
+    for (id, key) in sorted {
+        let place = usize::try_from(id.abs_diff(first)).ok().filter(|place| *place < IDS_PER_ROW_MAX * rows.len())?;
+        keys.resize(place + 1, key.as_str());
+    }
+    Some((first, last, keys.concat().replace('-', "")))
 }
 
 /// A connection on which the tables have been tried.
@@ -371,7 +386,8 @@ impl<C: Connection> Session<C> {
         let select = |texts: [String; 3], verdict: &str| {
             let (texts, inserted, sent) = (texts.join(", "), age("inserted"), age("sent"));
             format!(
-                "SELECT key, lane, id, {texts}, CASE WHEN options IS NOT NULL THEN {inserted} END, {sent}{verdict} FROM {source}"
+                "SELECT key, lane, id, {texts}, CASE WHEN options IS NOT NULL THEN {inserted} END,
+                     CASE WHEN sent IS NOT NULL THEN {sent} END{verdict} FROM {source}"
             )
         };
         let rows = match self.call(&select(texts.clone(), "")).await {
@@ -425,16 +441,14 @@ impl<C: Connection> Session<C> {
     }
 
     /// Locking a row first would double the cost of its deletion. So this tries those without an `xmax` first, which were never locked.
+    /// So would a list of keys, which PostgreSQL parses, estimates and hashes one by one. Instead, each id has its key's place in one string.
     async fn delete(&self, published: &[Row]) -> Result<BTreeSet<String>, Failure> {
         let rows = &self.tables.rows;
-        if published.iter().all(|row| row.lane == NEW) {
-            let ids = || published.iter().map(|row| row.id);
-            let keys = published.iter().map(|row| row.key.as_str()).collect::<Vec<_>>().join(",");
+        if let Some((first, last, keys)) = keys_by_id(published) {
             let delete = format!(
-                "DELETE FROM {rows} WHERE lane = '{NEW}' AND id BETWEEN {} AND {} AND xmax = 0 AND key = ANY({})",
-                ids().min().unwrap_or(0),
-                ids().max().unwrap_or(0),
-                literal(&format!("{{{keys}}}"))
+                "DELETE FROM {rows} WHERE lane = '{NEW}' AND id BETWEEN {first} AND {last} AND xmax = 0
+                     AND uuid_send(key) = substr(decode({}, 'hex'), 16 * (id - {first})::int + 1, 16)",
+                literal(&keys)
             );
             if self.query(&delete).await?.1 == published.len() as u64 {
                 return Ok(BTreeSet::new());

@@ -13,7 +13,7 @@ use crate::ownership::Holder;
 use crate::round::Round;
 use crate::row::{Guard, Message, NEW, REFUSED, Row};
 use crate::settings::Settings;
-use crate::sql::{Tables, literal};
+use crate::sql::{Tables, keys_by_id, literal};
 use crate::statement::{Move, Reply, Statement};
 use crate::tenure::{Context, Tenure};
 
@@ -301,6 +301,13 @@ fn the_floor_follows_removed_rows_up_to_the_first_missing_id() {
     floor.on_removed(&[1, 2, 4, 5]);
     floor.on_read(None);
     assert_eq!(floor.scope(BTreeSet::new()).floor, 3);
+}
+
+#[test]
+fn a_quick_deletion_has_a_key_for_each_id_unless_they_are_sparse() {
+    let keys = |ids: &[i64]| keys_by_id(&Vec::from_iter(ids.iter().map(|id| row(*id, "a", Value::Null))));
+    assert_eq!(keys(&[7, 3, 4]), Some((3, 7, "key3key4key7key7key7".to_owned())));
+    assert_eq!((keys(&[1, 17]), keys(&[i64::MIN, i64::MAX])), (None, None));
 }
 
 #[test]

@@ -266,6 +266,18 @@ def test_a_new_holder_logs_why_rows_wait(stack: ExitStack, binary: str, db: Data
     node.server.logged("outbox-rows-waiting.*log2:left.*no-channel")
 
 
+def test_a_row_that_gets_the_id_of_a_published_one_is_not_deleted(stack: ExitStack, binary: str, db: Database, tmp_path: pathlib.Path) -> None:
+    db.insert("log:1", "old")
+    locker = stack.enter_context(db.connect())
+    locker.execute("DELETE FROM wrs_outbox")
+    [node] = Deployment(stack, binary, tmp_path, WRS_OUTBOX=db.url()).nodes
+    node.server.logged("outbox-rows-waiting")
+    locker.execute("INSERT INTO wrs_outbox (id, channel, data) OVERRIDING SYSTEM VALUE VALUES (1, 'log:1', 'new')")
+    locker.commit()
+    db.wait_until_empty()
+    assert node.stored("log:1") == ["old", "new"]
+
+
 def test_a_silent_first_host_is_passed_over(stack: ExitStack, binary: str, db: Database) -> None:
     silent = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
     status, output = check(binary, db.url("connect_timeout=1", f"127.0.0.1:{silent.getsockname()[1]},localhost"))
