@@ -133,7 +133,10 @@ impl Forwarder {
                 tenure.advance(now, &mut self.cx, actions);
                 Role::Holder(tenure)
             }
-            Role::Leaving(tenure, until) if now >= until || self.is_stopping || tenure.in_flight().next().is_none() => {
+            // All rows wait meanwhile, so a slow request is not worth waiting for.
+            Role::Leaving(tenure, until)
+                if now >= until || self.is_stopping || tenure.in_flight().all(|stream| stream == Stream::Slow) =>
+            {
                 self.release = Some(tenure.is_settled());
                 tenure.abandon(&mut self.cx, actions);
                 self.cx.metrics.is_forwarding = false;
