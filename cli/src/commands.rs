@@ -42,6 +42,7 @@ pub(crate) fn grammar(command: Subcommand) -> Grammar {
         Subcommand::Backup => crate::backup::GRAMMAR,
         Subcommand::Restore => crate::restore::GRAMMAR,
         Subcommand::Outbox => crate::outbox::GRAMMAR,
+        Subcommand::Erase => crate::erase::GRAMMAR,
         Subcommand::Init => crate::init::GRAMMAR,
         Subcommand::TestServer => crate::test_server::GRAMMAR,
         Subcommand::Check => crate::settings::CHECK,

@@ -51,6 +51,7 @@ mod credentials;
 mod dead;
 mod delete;
 mod echo;
+mod erase;
 mod failure;
 mod file;
 mod follow;
@@ -197,6 +198,7 @@ async fn dispatch(
             interrupt.unless(operate::cluster(&mut arguments, node)).await
         }
         Subcommand::Reset => interrupt.unless(operate::reset(&arguments, Node::of(&arguments, config)?)).await,
+        Subcommand::Erase => interrupt.unless(erase::run(Node::of(&arguments, config)?)).await,
         Subcommand::Completions => completions::run(arguments, &table()).await,
         Subcommand::Man => manual::run(&table()).await,
         Subcommand::Close => interrupt.unless(close::run(arguments, config)).await,

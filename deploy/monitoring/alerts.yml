@@ -111,6 +111,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps files that are not part of the storage"
           action: "The node's log names them. Delete them if no data is missing."
+      - alert: WrsDeletedDataRemains
+        expr: wrs_unerased_seconds > wrs_unerased_limit_seconds and wrs_unerased_limit_seconds > 0
+        for: 5m
+        annotations:
+          summary: "Deleted data has been on the disk of {{ $labels.instance }} for longer than WRS_ERASE_WITHIN"
+          action: "Run `wrs erase`, which shows what the node waits for: a leader, a replica, a backup or disk space."
       - alert: WrsStorageFillingUp
         expr: wrs_storage_bytes > 0.8 * wrs_storage_limit_bytes
         for: 5m

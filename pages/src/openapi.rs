@@ -152,10 +152,9 @@ mod tests {
                 || route.contains("/create")
                 || route.contains("/delete");
             if changes && !route.ends_with("/recover") {
-                // A batch reports a timeout in the result of each message.
-                for status in
-                    ["401", "503", "504"].into_iter().filter(|status| (&*route, *status) != ("post /messages", "504"))
-                {
+                // A batch reports a timeout in the result of each message, and an erasure in its list of missing nodes.
+                let lists_timeouts = route == "post /messages" || route.starts_with("post /erasures");
+                for status in ["401", "503", "504"].into_iter().filter(|status| *status != "504" || !lists_timeouts) {
                     assert!(operation["responses"].get(status).is_some(), "{route} {status}");
                 }
             }

@@ -285,6 +285,21 @@ tests:
               summary: "The engine keeps refusing the writes of alone (read_only)"
               action: "The event engine-error in that node's log has the engine's reply. Free its memory, start its missing replicas, or repair its snapshots."
 
+  - name: deleted data alerts only beyond a limit that is on
+    interval: 1m
+    input_series:
+      - {series: 'wrs_unerased_seconds{instance="late"}', values: 90000x10}
+      - {series: 'wrs_unerased_limit_seconds{instance="late"}', values: 86400x10}
+      - {series: 'wrs_unerased_seconds{instance="in-time"}', values: 50000x10}
+      - {series: 'wrs_unerased_limit_seconds{instance="in-time"}', values: 86400x10}
+      - {series: 'wrs_unerased_seconds{instance="off"}', values: 90000x10}
+      - {series: 'wrs_unerased_limit_seconds{instance="off"}', values: 0x10}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="WrsDeletedDataRemains",alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{instance="late"}', value: 1}
+
   - name: rows that nobody forwards alert, but a takeover does not
     interval: 1m
     input_series:

@@ -427,6 +427,34 @@ pub enum Mutant {
     ShortPausesCostTurns,
     /// The stored options of an evicted key stay until they expire.
     ReceiptsOutliveKeys,
+    /// An erasure does not search for hidden messages.
+    ErasesWithoutTrimming,
+    /// A message that a limit hides starts no erasure.
+    HidingIsNoDeletion,
+    /// A refused append starts no erasure.
+    RefusalIsNoDeletion,
+    /// An erasure does not wait for the steps of a large deletion.
+    ErasesDuringPurge,
+    /// An erasure does not advance log time first.
+    ErasesAtOldTime,
+    /// A deletion that a replica applies late counts from then.
+    DeletionCountsFromArrival,
+    /// Each restart starts the period of an erasure again.
+    RestartResetsErasure,
+    /// A marker counts although another release has run since.
+    TrustsOldMarker,
+    /// The segment after an erasure is a recycled file.
+    ErasureReusesSpare,
+    /// The full merge leaves out the oldest run.
+    ErasureKeepsOldestRun,
+    /// An erasure ends while the replaced tables still exist.
+    ErasureEndsBeforeRemoval,
+    /// The full merge runs beside a backup.
+    ErasesDuringBackup,
+    /// Every entry starts an erasure.
+    ErasesWithoutDeletion,
+    /// The leader deletes the log that a replica needs after its copy.
+    ErasesDuringCatchup,
 }
 
 impl Mutant {

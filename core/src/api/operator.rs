@@ -1,4 +1,4 @@
-//! The routes for connections, recent refusals and the log level.
+//! The routes for connections, recent refusals, the log level and erasures.
 
 use std::net::IpAddr;
 
@@ -31,6 +31,8 @@ pub(crate) enum OperatorCall {
     LogLevel,
     /// `PUT /log-level`.
     SetLogLevel,
+    /// `POST /erasures`, or with an id `POST /erasures/{id}`.
+    Erase(Option<u64>),
 }
 
 /// The parameters that both lists have.

@@ -41,7 +41,7 @@ pub(crate) fn of_route(route: &Route<'_>, wants_stream: impl FnOnce() -> bool) -
         Route::CreateChannelByGet => &tables::NEW_CHANNEL_BY_GET,
         Route::PutChannel(_) => &tables::NAMED_CHANNEL,
         Route::ListChannels { .. } => &tables::CHANNEL_LIST,
-        Route::Reset => &tables::RESET,
+        Route::Reset | Route::Operator(OperatorCall::Erase(_)) => &tables::RESET,
         Route::Presence(_) | Route::Occupancy(_) | Route::Revocations(RevocationCall::List) => &tables::LIST,
         Route::ListNamespaces => &tables::NAMESPACE_LIST,
         Route::Schedules(ScheduleCall::List) => &tables::SCHEDULE_LIST,

@@ -14,3 +14,5 @@ pub(crate) const LEAVING_QUOTA_SINCE: u8 = 15;
 pub(crate) const UNSEALING_SINCE: u8 = 15;
 /// The id by which an installation owns an outbox table (`Command::Identify`).
 pub(crate) const INSTALLATIONS_SINCE: u8 = 15;
+/// An operator can make every node erase its deleted data (`Operation::Erase`).
+pub(crate) const ERASURES_SINCE: u8 = 15;

@@ -88,6 +88,8 @@ pub(crate) enum Directive {
     },
     /// Call [`Cluster::write_slice`](super::Cluster::write_slice) with the catalogue, after applying every earlier `Apply`.
     Slice,
+    /// The data directory no longer has what was deleted before this request of [`Cluster::erase`](super::Cluster::erase).
+    Erased(u64),
     /// Perform this operation on the data directory.
     Store(Store),
     /// The disk problem that prevents this node from storing changes, or `None` once it is resolved. Report it to

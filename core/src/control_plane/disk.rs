@@ -98,6 +98,8 @@ enum PendingWrite {
     Snapshot(Box<SnapshotMeta>, Bytes),
     /// The checkpoint at the start of a segment, which makes earlier segments obsolete.
     Checkpoint,
+    /// An empty write after the removal of the obsolete files, for which an erasure waits.
+    Removal,
 }
 
 /// The in-memory state of the data directory.
@@ -129,6 +131,12 @@ impl Disk {
         self.last += 1;
         self.waiting.push_back((self.last, write));
         self.last
+    }
+
+    /// Whether the files that a snapshot has made obsolete have yet to be removed.
+    pub(super) fn is_replacing_files(&self) -> bool {
+        self.should_rotate
+            || self.waiting.iter().any(|(_, write)| matches!(write, PendingWrite::Checkpoint | PendingWrite::Removal))
     }
 
     /// Records that the disk has responded.
@@ -420,7 +428,9 @@ impl Cluster {
         let now = self.now;
         let Some(disk) = &mut self.disk else { return };
         let file = FileName::Snapshot(meta.index);
-        disk.snapshots.push(meta.index);
+        if !disk.snapshots.contains(&meta.index) {
+            disk.snapshots.push(meta.index);
+        }
         let sealed = seal_in_place(SNAPSHOT_MAGIC, buffer);
         let number = disk.wait(now, PendingWrite::Snapshot(meta, sealed.slice(SEAL_BYTES..)));
         self.store(Store::Replace { file, bytes: sealed, record: Some(number) });
@@ -444,14 +454,17 @@ impl Cluster {
                     self.snapshots.storing = false;
                     let index = meta.index;
                     // Raft ignores this if a newer snapshot has arrived from the leader in the meantime.
-                    if self.step(Input::SnapshotTaken { meta }) {
+                    let is_newest = self.step(Input::SnapshotTaken { meta });
+                    if is_newest {
                         self.snapshots.keep(index, bytes);
-                        if let Some(disk) = &mut self.disk {
-                            disk.should_rotate = true;
-                        }
+                    }
+                    let erases = self.erasure.on_snapshot_stored();
+                    if let Some(disk) = &mut self.disk {
+                        disk.should_rotate |= is_newest || erases;
                     }
                 }
                 PendingWrite::Checkpoint => self.remove_old_files(),
+                PendingWrite::Removal => self.on_old_files_removed(),
             }
         }
     }
@@ -489,9 +502,16 @@ impl Cluster {
         let old_segments: Vec<u64> = disk.segments.extract_if(.., |number| *number < segment).collect();
         // Keep newer snapshots, which may still be being written.
         let old_snapshots: Vec<u64> = disk.snapshots.extract_if(.., |index| *index < snapshot).collect();
+        let is_last = self.erasure.awaits_removal() && !disk.is_replacing_files();
+        let record = is_last.then(|| disk.wait(self.now, PendingWrite::Removal));
+        let newest = FileName::Segment(disk.segment.number);
+
         let segments = old_segments.into_iter().map(FileName::Segment);
         for file in segments.chain(old_snapshots.into_iter().map(FileName::Snapshot)) {
             self.store(Store::Remove { file });
+        }
+        if record.is_some() {
+            self.store(Store::Append { file: newest, bytes: Bytes::new(), record });
         }
     }
 }

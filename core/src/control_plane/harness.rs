@@ -359,6 +359,14 @@ impl Sim {
         self.propose(n, count, |id| Command::create(id, echo()))
     }
 
+    pub(super) fn delete(&mut self, n: usize, id: ChannelId) {
+        self.last_ticket += 1;
+        self.proposed.insert(self.last_ticket, id);
+        self.created.remove(&id);
+        let (ticket, why) = (Ticket(self.last_ticket), crate::model::catalogue::Removal::Deleted);
+        self.with(n, |cluster, now| cluster.submit(now, ShardId(0), ticket, Command::Delete { id, why }));
+    }
+
     fn propose(&mut self, n: usize, count: usize, command: fn(ChannelId) -> Command) -> u64 {
         let now = self.local_time(n);
         let peer = self.nodes.get_mut(&n).unwrap();
@@ -566,7 +574,7 @@ impl Sim {
                 self.nodes.get_mut(&n).unwrap().introduction = introduction;
                 return true;
             }
-            Directive::NodeSession(_) | Directive::Confirmed(_) | Directive::Disk(_) => {}
+            Directive::NodeSession(_) | Directive::Confirmed(_) | Directive::Disk(_) | Directive::Erased(_) => {}
             Directive::Out => {
                 let now = self.local_time(n);
                 let peer = self.nodes.get_mut(&n).unwrap();

@@ -36,6 +36,7 @@ mod discovery;
 mod disk;
 mod disk_health;
 mod ended_sessions;
+mod erasure;
 mod group;
 mod handover;
 mod health;
@@ -72,6 +73,8 @@ mod bootstrap_tests;
 mod disk_health_tests;
 #[cfg(test)]
 mod disk_tests;
+#[cfg(test)]
+mod erasure_tests;
 #[cfg(test)]
 mod harness;
 #[cfg(test)]
@@ -116,6 +119,7 @@ use discovery::Discovery;
 use disk::Disk;
 use disk_health::DiskHealth;
 use ended_sessions::EndedSessions;
+use erasure::Erasure;
 use group::Group;
 use handover::Handover;
 use indexes::LogIndexes;
@@ -188,6 +192,7 @@ pub(crate) struct Cluster {
     proposals: Proposals,
     lease: Lease,
     snapshots: Snapshots,
+    erasure: Erasure,
     transfers: Transfers,
     disk: Option<Disk>,
     disk_health: DiskHealth,
@@ -260,6 +265,7 @@ impl Cluster {
             proposals: Proposals::default(),
             lease: Lease::default(),
             snapshots: Snapshots::default(),
+            erasure: Erasure::default(),
             transfers: Transfers::default(),
             disk: None,
             disk_health: DiskHealth::default(),
@@ -346,6 +352,10 @@ impl Cluster {
     /// Records the outcome of applying a change to the catalogue. Call it right after each `Directive::Apply`.
     pub(crate) fn outcome(&mut self, number: u64, outcome: Outcome) {
         self.catalogue.note_outcome(outcome);
+        if outcome == Outcome::Full {
+            // The name of a refused channel is only in the log.
+            self.note_deletion();
+        }
         self.proposals.outcome(self.indexes.index_of(number), outcome);
     }
 
@@ -500,6 +510,9 @@ impl Cluster {
         let directive = self.output.pop_front();
         if let Some(Directive::Apply { command, .. }) = &directive {
             self.snapshots.note(command);
+            if erasure::deletes(command) {
+                self.note_deletion();
+            }
         }
         directive
     }
@@ -529,7 +542,9 @@ impl Cluster {
         let alive = (follows && !self.ended_sessions.is_closing_clients()).then_some(self.next_heartbeat);
         let slice = self.snapshots.is_building().then_some(self.now);
         let disk = self.disk_deadline().map(|at| at.max(next_tick));
-        [raft, tick, alive, slice, disk, self.proposals.deadline(self.timeouts.change)].into_iter().fold(None, earlier)
+        [raft, tick, alive, slice, disk, self.erasure_deadline(), self.proposals.deadline(self.timeouts.change)]
+            .into_iter()
+            .fold(None, earlier)
     }
 
     // Internals.

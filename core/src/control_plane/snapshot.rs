@@ -46,6 +46,7 @@ use super::{Cluster, Directive, State, label, storage_codec};
 use crate::auth::tokens::ScopedToken;
 use crate::base::boxed_map::BoxedMap;
 use crate::base::id::{ChannelId, NodeSession};
+use crate::base::time::Time;
 use crate::base::versions::{INSTALLATIONS_SINCE, LEAVING_QUOTA_SINCE, UNSEALING_SINCE};
 use crate::model::catalogue::{Catalogue, Command};
 use crate::model::channel::{Channel, Properties};
@@ -350,6 +351,8 @@ pub(super) struct Decoded {
     pub(super) state: State,
     pub(super) members: Members,
     pub(super) seen: BoxedMap<NodeSession, u64>,
+    /// Whether it has an item that a later one replaces or deletes.
+    pub(super) has_stale_items: bool,
 }
 
 /// Decodes a snapshot. Returns `None` if the bytes are invalid or have an unsupported version.
@@ -358,7 +361,7 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
     let log_version = reader.u8().filter(|version| (FIRST_VERSION..=VERSION).contains(version))?;
     let mut channels = BoxedMap::new();
     let mut hooks_by_channel: BoxedMap<ChannelId, BoxedMap<HookId, Hook>> = BoxedMap::new();
-    let mut last = None;
+    let (mut last, mut has_stale_items) = (None, false);
     let mut state = State::default();
     let mut scoped_tokens: BoxedMap<ChannelId, Vec<ScopedToken>> = BoxedMap::new();
     loop {
@@ -369,14 +372,14 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
                 if since > log_version {
                     return None;
                 }
-                channels.insert(id, channel);
+                has_stale_items |= channels.insert(id, channel).is_some();
                 hooks_by_channel.remove(&id);
                 last = Some(id);
                 scoped_tokens.remove(&id);
             }
             DELETED_CHANNEL => {
                 let id = ChannelId::from_bits(reader.u128()?, ChannelId::GROUP_DIGITS_MAX);
-                channels.remove(&id);
+                has_stale_items |= channels.remove(&id).is_some();
                 hooks_by_channel.remove(&id);
                 scoped_tokens.remove(&id);
                 last = None;
@@ -434,7 +437,7 @@ pub(super) fn read(bytes: &Bytes) -> Option<Decoded> {
         .into_iter()
         .flat_map(|(id, scoped_tokens)| scoped_tokens.into_iter().map(move |scoped_token| (id, scoped_token)))
         .collect();
-    reader.end(Decoded { log_version, state, members, seen: seen.into_iter().collect() })
+    reader.end(Decoded { log_version, state, members, seen: seen.into_iter().collect(), has_stale_items })
 }
 
 /// The latest snapshot, and the one under construction.
@@ -499,7 +502,7 @@ impl Cluster {
     fn finish_snapshot(&mut self, buffer: Option<BytesMut>) {
         let Some(group) = &self.group else { return };
         let Some(meta) = group.raft.snapshot_meta(group.raft.log().applied()) else { return };
-        self.snapshots.wanted = false;
+        self.snapshots.wanted &= meta.index == group.raft.snapshot().index;
         match buffer {
             Some(buffer) if self.has_data_dir() => {
                 self.snapshots.storing = true;
@@ -517,8 +520,9 @@ impl Cluster {
         let (log, taken) = (group.raft.log(), group.raft.snapshot().index);
         let entries = log.applied().saturating_sub(taken);
         let long = entries >= self.config.snapshot_length && log.bytes() >= self.snapshots.last_bytes;
-        let busy = self.snapshots.builder.is_some() || self.snapshots.storing || self.disk_health.failure().is_some();
-        if busy || !(long || self.snapshots.wanted) || entries == 0 {
+        // Without new entries, an erasure writes the last snapshot again, because that has the items that it has replaced.
+        let erases = self.erasure_deadline().is_some_and(|at| at <= self.now);
+        if self.is_snapshot_blocked() || !(erases || (long || self.snapshots.wanted) && entries > 0) {
             return;
         }
         if self.is_alone() && !self.has_data_dir() {
@@ -526,6 +530,19 @@ impl Cluster {
             return self.finish_snapshot(None);
         }
         self.snapshots.builder = Some(Builder::new());
+        self.erasure.on_snapshot_started();
+    }
+
+    fn is_snapshot_blocked(&self) -> bool {
+        self.snapshots.builder.is_some() || self.snapshots.storing || self.disk_health.failure().is_some()
+    }
+
+    /// When to start a snapshot for an erasure. One that is in progress ends with an input.
+    pub(super) fn erasure_deadline(&self) -> Option<Time> {
+        let due = self.erasure.due()?;
+        let has_state = self.group.as_ref().is_some_and(|group| group.raft.log().applied() > 1);
+        let is_busy = self.is_snapshot_blocked() || self.disk.as_ref().is_some_and(|disk| disk.is_replacing_files());
+        (has_state && !is_busy && self.failed.is_none()).then_some(due)
     }
 
     pub(super) fn want_snapshot(&mut self) {
@@ -553,9 +570,12 @@ impl Cluster {
 
     /// Replaces this node's state with a snapshot's.
     pub(super) fn restore(&mut self, index: u64, decoded: Decoded) {
-        let Decoded { log_version, mut state, members, seen } = decoded;
+        let Decoded { log_version, mut state, members, seen, has_stale_items } = decoded;
         if !self.require_version(log_version) {
             return;
+        }
+        if has_stale_items {
+            self.note_deletion();
         }
         let was_live = self.is_live();
         self.proposals.restored(seen, self.me.session);
@@ -579,7 +599,6 @@ pub(super) mod tests {
     use super::super::codec::tests::{channel, echo, member, scoped_token};
     use super::*;
     use crate::base::id::NodeId;
-    use crate::base::time::Time;
     use crate::model::settings_tests::examples;
     use crate::record::hooks::tests::change;
 

@@ -25,6 +25,7 @@ impl Cluster {
         if self.now == Time::ZERO {
             // Before its first input the node has not read a clock.
             self.restart_disk_timeout(now);
+            self.erasure.on_first_time(now);
         } else if let Some(stall) = self.deadline().map(|due| now.since(due.max(self.now)))
             && stall >= STALL_MIN
         {

@@ -8,6 +8,7 @@ pub(crate) mod conversion;
 pub(crate) mod definition;
 pub(crate) mod durable_names;
 pub(crate) mod engine_memory;
+pub(crate) mod erasure;
 pub(crate) mod feed;
 pub(crate) mod feed_index;
 pub(crate) mod generations;

@@ -141,7 +141,11 @@ impl Overview {
 
     /// Whether this node's replica has a fault that an operator must fix.
     pub(crate) fn is_faulty(&self) -> bool {
-        self.is_stalled || matches!(self.local.health, Health::OutOfSpace | Health::Damaged | Health::Inaccessible)
+        self.is_stalled || self.has_unusable_replica()
+    }
+
+    pub(crate) fn has_unusable_replica(&self) -> bool {
+        matches!(self.local.health, Health::OutOfSpace | Health::Damaged | Health::Inaccessible)
     }
 }
 

@@ -35,6 +35,9 @@ pub(crate) enum Operation {
     LogLevel {
         new: Option<String>,
     },
+    Erase {
+        id: u64,
+    },
     Disconnect {
         client: u128,
         allows_reconnect: bool,

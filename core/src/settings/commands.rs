@@ -41,6 +41,7 @@ pub enum Subcommand {
     TestServer,
     Schedules,
     Outbox,
+    Erase,
 }
 
 impl Subcommand {
@@ -78,6 +79,7 @@ impl Subcommand {
         (Subcommand::Cluster, "cluster", "show or change cluster membership"),
         (Subcommand::Backup, "backup", "back up a running node, or check a backup"),
         (Subcommand::Restore, "restore", "create a data directory from a backup"),
+        (Subcommand::Erase, "erase", "remove deleted data from the nodes' disks now"),
         (Subcommand::Echo, "echo", "measure round-trip time"),
         (Subcommand::Bench, "bench", "measure throughput and latency"),
     ];

@@ -11,10 +11,9 @@ const COLUMNS: usize = 100;
 const INDENT: &str = "      ";
 
 /// The flags that `--help` shows.
-const COMMON_FLAGS: [(&str, &str); 3] = [
+const COMMON_FLAGS: [(&str, &str); 2] = [
     ("--config PATH", "configuration file, also for client commands"),
-    ("-p, --port PORT", "port for clients (default: 8080)"),
-    ("--bind ADDRESS", "IP address to listen on (default: 127.0.0.1)"),
+    ("--bind, --port", "where clients connect (default: 127.0.0.1 and 8080)"),
 ];
 
 /// This version of wrs.

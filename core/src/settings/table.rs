@@ -339,6 +339,14 @@ const LIMITS: &[Variable] = &[
         |d, t| put(&mut d.config.storage_max, v::size(t, MIB, 1024 * GIB).map(|bytes| bytes as u64)),
     ),
     value(
+        "WRS_ERASE_WITHIN",
+        "TIME",
+        "1d",
+        "Deleted data leaves the data directory within this time, 10s to 365d. That rewrites the durable channels up to \
+         twice in each period. 0 turns it off.",
+        |d, t| put(&mut d.config.erase_within, v::period_or_none(t)),
+    ),
+    value(
         "WRS_HISTORY_MEMORY",
         "BYTES",
         "64MiB",

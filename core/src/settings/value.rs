@@ -69,6 +69,16 @@ pub(super) fn millis_or_none(text: &str, min: u64, max: u64) -> Parsed<Option<Du
     millis(text, min, max).map(Some).map_err(|why| format!("{why}, or 0 to disable"))
 }
 
+/// A duration from 10 seconds to a year, or 0 for none. It needs a unit, because a number would rarely be meant as milliseconds.
+pub(super) fn period_or_none(text: &str) -> Parsed<Option<Duration>> {
+    match duration::millis(text) {
+        Ok(0) => Ok(None),
+        parsed => duration::within(parsed, &(10_000..=365 * 86_400_000))
+            .map(|millis| Some(Duration::from_millis(millis)))
+            .map_err(|error| format!("must be {}, or 0 to disable", error.expected("from 10s to 365d, such as 12h"))),
+    }
+}
+
 /// A size in bytes, with an optional unit.
 pub(super) fn size(text: &str, min: u64, max: u64) -> Parsed<usize> {
     text::size(text)

@@ -144,6 +144,8 @@ pub(crate) struct Config {
     pub(crate) subscriptions_max: usize,
     /// `WRS_MAX_STORAGE` in bytes.
     pub(crate) storage_max: u64,
+    /// `WRS_ERASE_WITHIN`.
+    pub(crate) erase_within: Option<Duration>,
     /// `WRS_LISTEN`, in the order in which they were written.
     pub(crate) listeners: Vec<Listener>,
     /// `WRS_HTTP2`, `WRS_GRPC` and the other protocols.
@@ -268,6 +270,7 @@ impl Default for Config {
             client_memory: None,
             subscriptions_max: 256,
             storage_max: 4 << 30,
+            erase_within: Some(Duration::from_hours(24)),
             listeners: Vec::new(),
             gateways: Gateways::default(),
             jwt: JwtSettings::default(),

@@ -302,6 +302,7 @@ impl Control {
                 self.has_work = true;
                 return self.links.send_urgently(now, node, &link_message);
             }
+            ControlRequest::Erase(request) => self.cluster.erase(now, request),
             ControlRequest::StorageReported => return self.update_stored_data(io),
             ControlRequest::StorageFailed(why) => fail(io, why),
             ControlRequest::Fail | ControlRequest::SiblingAtLastBatch => {
@@ -540,6 +541,7 @@ impl Control {
                 self.operators.on_result(io, &self.cluster, &self.links, ticket, response)
             }
             Directive::Slice => self.cluster.write_slice(broker.catalogue()),
+            Directive::Erased(request) => broker.on_catalogue_erased(request),
             Directive::Store(store) => cx.out.emit(Effect::Store(store)),
             Directive::Disk(trouble) => {
                 broker.metrics_mut().set_gauge(Gauge::DiskPaused, trouble.is_some().into());

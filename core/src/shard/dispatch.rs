@@ -220,6 +220,7 @@ impl Dispatcher<'_> {
             }
             (
                 ControlRequest::Applied(..)
+                | ControlRequest::Erase(_)
                 | ControlRequest::Replicated(_)
                 | ControlRequest::EvictionsHandled(_)
                 | ControlRequest::SiblingDrained

@@ -165,6 +165,9 @@ fn view(now: Time, cluster: &Cluster, peer_links: &PeerLinks, not_ready: Option<
 pub(super) fn update_gauges(io: &mut Io, cluster: &Cluster) {
     let is_ready = io.cx.env.phase == context::Phase::Serving && not_ready(io, cluster).is_none();
     let fullest_namespace = fullest_namespace_percent(io);
+    let catalogue_age = cluster.oldest_deletion().map(|at| io.cx.now.since(at).as_secs());
+    let replica_age = io.broker.oldest_stored_deletion().map(|at| io.broker.millis().saturating_sub(at) / 1_000);
+    let erase_within = io.cx.config.erase_within.filter(|_| io.cx.config.data_dir.is_some());
     let (metrics, has_leader, members) = (io.broker.metrics_mut(), cluster.is_led(), cluster.members());
     metrics.set_gauge(Gauge::Ready, is_ready.into());
     metrics.set_gauge(Gauge::HasLeader, has_leader.into());
@@ -174,6 +177,8 @@ pub(super) fn update_gauges(io: &mut Io, cluster: &Cluster) {
     metrics.set_gauge(Gauge::ClustersApart, cluster.apart().is_some().into());
     metrics.set_gauge(Gauge::ClientMemoryBytes, io.cx.env.memory.used() as u64);
     metrics.set_gauge(Gauge::FullestNamespace, fullest_namespace);
+    metrics.set_gauge(Gauge::UnerasedSeconds, catalogue_age.max(replica_age).unwrap_or(0));
+    metrics.set_gauge(Gauge::EraseWithinSeconds, erase_within.map_or(0, |period| period.as_secs()));
 }
 
 fn fullest_namespace_percent(io: &Io) -> u64 {

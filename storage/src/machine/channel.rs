@@ -198,7 +198,9 @@ fn purge(update: &mut Update) -> Result<bool> {
         budget = budget.saturating_sub(effort(value.len()));
         rest.is_none()
     })?;
-    update.budget = budget;
-    update.map.remove_range(&rows.start, rest.as_deref().unwrap_or(&rows.end))?;
+    // A removal without rows would cause an erasure.
+    if std::mem::replace(&mut update.budget, budget) > budget {
+        update.map.remove_range(&rows.start, rest.as_deref().unwrap_or(&rows.end))?;
+    }
     Ok(rest.is_some())
 }

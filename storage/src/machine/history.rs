@@ -85,6 +85,11 @@ impl History {
         self.removable_end().saturating_sub(self.size_max).max(self.trimmed.max(self.removed) + 1)
     }
 
+    /// Returns whether it stores more messages or bytes than its limits allow.
+    pub(super) fn exceeds_limits(&self) -> bool {
+        self.trimmed + 1 < self.first_by_size() || self.bytes_appended - self.bytes_trimmed > self.bytes_max
+    }
+
     /// Returns whether a message is within the limits on bytes and age. If it is, so are all later ones.
     pub(super) fn retains(&self, row: &MessageRow, time: u64) -> bool {
         self.bytes_appended.saturating_sub(row.bytes_before) <= self.bytes_max

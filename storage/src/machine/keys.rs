@@ -48,6 +48,13 @@ impl Space {
     }
 }
 
+/// Returns whether a row can hold what a client has sent. The others hold only numbers and digests.
+pub(super) fn has_content(key: &[u8]) -> bool {
+    [Space::Data, Space::Unreported, Space::Schedules, Space::TaskRecords, Space::ScheduleDefinitions]
+        .iter()
+        .any(|space| space.contains(key))
+}
+
 /// The kinds of rows that belong to a channel.
 #[derive(Clone, Copy)]
 pub(super) enum Table {

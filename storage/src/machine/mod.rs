@@ -130,7 +130,7 @@ pub(crate) use queue::{Selection, disable_schedules};
 pub(crate) use rows::is_intact;
 #[cfg(test)]
 pub(crate) use sessions::is_session_row;
-pub(crate) use state::{Backlog, Machine};
+pub(crate) use state::{Backlog, Machine, Search};
 #[cfg(test)]
 pub(crate) use summary::Totals;
 pub(crate) use summary::check_format;

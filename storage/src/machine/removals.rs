@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use super::keys::KeyBytes;
+use super::keys::{self, KeyBytes};
 use super::map::{Direction, Map, Result};
 
 /// The most ranges whose removal is deferred. Acknowledging a task extends three of them.
@@ -42,11 +42,17 @@ impl Run {
 pub(super) struct MergedRemovals<'a> {
     /// In a cell, because a scan carries out the deferred removals first.
     inner: RefCell<(&'a mut dyn Map, VecDeque<Run>)>,
+    has_removed_content: bool,
 }
 
 impl<'a> MergedRemovals<'a> {
     pub(super) fn new(map: &'a mut dyn Map) -> Self {
-        MergedRemovals { inner: RefCell::new((map, VecDeque::new())) }
+        MergedRemovals { inner: RefCell::new((map, VecDeque::new())), has_removed_content: false }
+    }
+
+    /// Returns whether it has removed a row that can hold what a client has sent.
+    pub(super) fn has_removed_content(&self) -> bool {
+        self.has_removed_content
     }
 
     /// Carries out the deferred removals. It must be called before this is dropped.
@@ -81,6 +87,7 @@ impl Map for MergedRemovals<'_> {
     }
 
     fn remove(&mut self, key: &[u8]) -> Result<()> {
+        self.has_removed_content |= keys::has_content(key);
         let (map, runs) = self.inner.get_mut();
         let Some((prefix, number)) = split(key).filter(|(_, number)| *number < u64::MAX) else {
             return map.remove(key);
@@ -104,6 +111,7 @@ impl Map for MergedRemovals<'_> {
     }
 
     fn remove_range(&mut self, start: &[u8], end: &[u8]) -> Result<()> {
+        self.has_removed_content |= keys::has_content(start);
         self.inner.get_mut().0.remove_range(start, end)
     }
 }

@@ -32,11 +32,14 @@ use crate::protocol::{
 };
 
 mod alarms;
+mod erasure;
 mod queues;
 mod records;
 mod schedules;
 mod task_groups;
 
+use erasure::Deletions;
+pub(crate) use erasure::Search;
 pub(crate) use queues::Backlog;
 
 /// How often idle write sessions are looked for, in log time.
@@ -90,6 +93,7 @@ pub(crate) struct Machine {
     unvisited: Option<ChannelKey>,
     /// The limit for the stored bytes in the entry that is being applied.
     bytes_max: u64,
+    deletions: Deletions,
 }
 
 impl Machine {
@@ -117,6 +121,7 @@ impl Machine {
             wall_clock: WallClock::open(map)?,
             unvisited: task_groups::first_unvisited(map)?,
             bytes_max: 0,
+            deletions: Deletions::default(),
         })
     }
 
@@ -153,6 +158,7 @@ impl Machine {
                 }
             }
         }
+        self.deletions.has_removed |= map.has_removed_content();
         map.flush()
     }
 
@@ -166,8 +172,16 @@ impl Machine {
     ) -> Result<()> {
         self.use_format(map, command.format())?;
         match command {
-            Command::Write { from, write } => self.write(map, from, write, bytes_max, effects)?,
+            Command::Write { from, write } => {
+                let (bytes, is_append) =
+                    (self.totals.bytes, write.operation.append().is_some_and(|append| append.options().run.is_none()));
+                self.deletions.has_removed |= erasure::leaves_text(&write.operation);
+                self.write(map, from, write, bytes_max, effects)?;
+                // A refused or repeated append is only in the log. The offer of a run has only what its schedule has.
+                self.deletions.has_removed |= is_append && self.totals.bytes <= bytes;
+            }
             Command::Lease { id, channel, acks, limit, lease_ms, details } => {
+                self.deletions.has_removed |= !details.results.is_empty();
                 let results =
                     acks.map(|acks| self.ack_all(map, channel, &acks, &details.results, effects)).transpose()?;
                 let tasks = self.lease(map, channel, limit, lease_ms, details.worker.as_deref(), effects)?;
@@ -378,6 +392,7 @@ impl Machine {
                     self.alarms.replace(map, channel, old.alarm(), header.alarm())?;
                 }
                 self.totals.replace(&old, header);
+                self.deletions.on_changed(&old, header);
                 groups::replace(map, &old, header)?;
                 queue::index_unreported(map, channel, &old, header)?;
             }

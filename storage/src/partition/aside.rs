@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use super::context::Context;
 use super::disk::Directory;
+use super::erasure_marker::Marker;
 use super::segment::SegmentId;
 use super::store::{self, LEGACY_FILE, MANIFEST_FILE};
 use super::wal::Wal;
@@ -60,6 +61,7 @@ pub(super) fn finish_interrupted_move(cx: &mut Context<'_>) -> Result<(), StoreE
     for name in segments.iter().map(String::as_str).chain(store::data_files(&names)) {
         cx.directory.rename(name, &format!("{target}/{name}"))?;
     }
+    Marker::remove(cx.directory)?;
     Wal::remove_files(cx.directory, 0)?;
     cx.directory.rename(pending, &format!("{target}/{root}"))?;
     cx.directory.sync()?;

@@ -30,6 +30,8 @@ impl Random {
 pub(super) struct Context<'a> {
     /// In milliseconds.
     pub(super) now: u64,
+    /// The milliseconds since 1970.
+    pub(super) millis: u64,
     pub(super) view: &'a View,
     pub(super) directory: &'a Directory,
     pub(super) sizes: &'a Sizes,

@@ -17,6 +17,12 @@ pub trait Disk: Send + Sync {
     /// Replaces `to` atomically. It may be `DIRECTORY/NAME`, which creates that subdirectory.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&self, name: &str) -> io::Result<()>;
+    /// Like [`Disk::remove`], but it may free the blocks in steps, because the log's syncs can wait for that.
+    fn remove_gently(&self, name: &str) -> io::Result<()> {
+        self.remove(name)
+    }
+    /// Makes the calling background thread leave the disk to the log for a moment.
+    fn rest(&self) {}
     /// A subdirectory is listed by its name, or by the paths of its files.
     fn list(&self) -> io::Result<Vec<String>>;
     /// Opens what [`Disk::sync_directory`] needs, and keeps it open. Unlike a failed sync, a failure here loses nothing.
@@ -70,6 +76,14 @@ pub(super) fn classify(name: &str, error: &io::Error) -> StoreError {
     }
 }
 
+/// How much of the disk a background task may use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pace {
+    Full,
+    /// Nothing waits for the task, so it works in small steps and rests between them.
+    Gentle,
+}
+
 #[derive(Default)]
 struct Syncs {
     count: AtomicU64,
@@ -121,10 +135,18 @@ impl Directory {
 
     /// Succeeds if the file does not exist.
     pub(super) fn remove(&self, name: &str) -> Result<(), StoreError> {
-        match self.disk.remove(name) {
+        self.remove_at(name, Pace::Full)
+    }
+
+    pub(super) fn remove_at(&self, name: &str, pace: Pace) -> Result<(), StoreError> {
+        match if pace == Pace::Gentle { self.disk.remove_gently(name) } else { self.disk.remove(name) } {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(classify(name, &error)),
             _ => Ok(()),
         }
+    }
+
+    pub(super) fn rest(&self) {
+        self.disk.rest();
     }
 
     pub(super) fn list(&self) -> Result<Vec<String>, StoreError> {

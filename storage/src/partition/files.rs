@@ -9,6 +9,7 @@ use super::background::catch_panic;
 use super::checkpoint::{Checkpoint, LogState};
 use super::context::Context;
 use super::disk::{Directory, File, classify};
+use super::erasure_marker::Marker;
 use super::peer::Inventory;
 use super::segment::{SegmentId, entries_after};
 use super::store::{self, Check, MANIFEST_FILE, Store};
@@ -50,6 +51,7 @@ pub(super) fn remove(directory: &Directory) -> Result<(), StoreError> {
 
 fn finish_removal(directory: &Directory) -> Result<(), StoreError> {
     store::remove_unlisted(directory)?;
+    Marker::remove(directory)?;
     Wal::remove_files(directory, 0)?;
     directory.remove(REMOVED_STORE_FILE)
 }

@@ -47,7 +47,8 @@ impl Partition {
     pub(crate) fn salvage(disk: impl Disk + 'static, channel: ChannelKey) -> Option<(Founding, Vec<Batch>)> {
         let cx = &mut Context {
             now: 0,
-            view: &View { node: 0, session: 0, is_serving: false, members: Vec::new(), founding: None, bytes_max: 0 },
+            millis: 0,
+            view: &View::default(),
             directory: &Directory::new(Box::new(disk)),
             sizes: &Sizes::DEFAULT,
             free_bytes: u64::MAX,

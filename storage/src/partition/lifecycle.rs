@@ -15,7 +15,7 @@ use super::recovery::{DISCARD_HINT, Recovery};
 use super::replica::Replica;
 use super::store::{self, Check};
 use crate::machine::StoreError;
-use crate::protocol::{self, Blob, Founding, Health, Output, View};
+use crate::protocol::{self, Blob, ErasureStatus, Founding, Health, Output, View};
 
 const REOPEN_DELAY_MIN_MS: u64 = 1_000;
 /// Opening replays the log, so repeated failures are retried less often.
@@ -104,6 +104,19 @@ impl Lifecycle {
 
     pub(super) fn has_foreign_files(&self) -> bool {
         matches!(self.state, State::Vacant { files: Files::Foreign, .. })
+    }
+
+    /// A node without a replica has nothing to erase. One whose files cannot be opened has what it had at the `previous` step.
+    pub(super) fn erasure_status(&self, cx: &Context<'_>, previous: ErasureStatus) -> ErasureStatus {
+        match &self.state {
+            State::Open(replica) => replica.erasure_status(cx),
+            State::Vacant { files: Files::None | Files::Foreign, .. }
+                if self.incoming.is_none() && !self.has_stray_copy =>
+            {
+                ErasureStatus { finished_request: cx.view.erasure.request, ..ErasureStatus::default() }
+            }
+            _ => ErasureStatus { stage: None, ..previous },
+        }
     }
 
     /// The thread was blocked for `stall_ms`. That time counts neither towards the wait for readiness nor on the replica's clock.

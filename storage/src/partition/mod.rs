@@ -11,6 +11,7 @@
 //! | `store.redb.old` | That file while it is being migrated. The manifest lists it |
 //! | `log-NUMBER-INDEX-TERM` | A segment of the Raft log. It follows the entry with that index and term. A restart needs only the newest |
 //! | `log.spare` | A segment that waits to be reused |
+//! | `deleted-TIME`, `erased-SEGMENT` | An empty file that says since when the other files have had deleted data, or that they have none |
 //! | `incoming-STORE` | Marks the tables of a store that is being created, or copied from the leader. It becomes their manifest |
 //! | `store.redb.removed` | The manifest of a removed replica, until its other files are deleted |
 //! | `aside-NUMBER/` | A store and its log that were unreadable or belonged to another group. Only the operator deletes them |
@@ -22,6 +23,7 @@ mod catchup;
 mod checkpoint;
 mod context;
 mod disk;
+mod erasure_marker;
 mod files;
 #[cfg(feature = "instrumented")]
 pub mod fuzzing;
@@ -62,7 +64,7 @@ pub(crate) use sizes::Sizes;
 pub use store::MigrationRoom;
 
 use crate::machine::StoreError;
-use crate::protocol::{BackupCommand, BackupError, BackupEvent, DiskStatus, Input, Output, View};
+use crate::protocol::{BackupCommand, BackupError, BackupEvent, DiskStatus, ErasureStatus, Input, Output, View};
 
 /// How often the free disk space is checked. The partition also steps this often when nothing else is due.
 const DISK_CHECK_INTERVAL_MS: u64 = 1_000;
@@ -78,6 +80,10 @@ pub struct Partition {
     random: Random,
     /// `None` before the first input.
     view: Option<View>,
+    /// When the view arrived.
+    view_at: u64,
+    /// As of the last step. A replica that closes keeps its deleted data.
+    erasure: ErasureStatus,
     /// `u64::MAX` if the file system cannot report its free space.
     free_bytes: u64,
     disk_check_at: u64,
@@ -106,6 +112,8 @@ impl Partition {
             sizes,
             random: Random::new(seed),
             view: None,
+            view_at: 0,
+            erasure: ErasureStatus::default(),
             free_bytes: u64::MAX,
             disk_check_at: 0,
             disk_check_at_bytes: 0,
@@ -155,11 +163,14 @@ impl Partition {
             }
             Ok(())
         });
+        let mut erasure = self.erasure;
         self.run(now, output, &mut |lifecycle, reporter, cx| {
             reporter.report(cx, lifecycle);
             lifecycle.poll_readiness(cx);
+            erasure = lifecycle.erasure_status(cx, erasure);
             Ok(())
         });
+        self.erasure = erasure;
     }
 
     /// Takes a checkpoint and closes the files.
@@ -170,6 +181,7 @@ impl Partition {
     fn on_input(&mut self, now: u64, input: Input, output: &mut dyn FnMut(Output)) {
         match input {
             Input::View(view) => {
+                self.view_at = now;
                 if let Some(previous) = self.view.replace(view) {
                     self.run(now, output, &mut |lifecycle, _, cx| {
                         lifecycle.on_view(cx, &previous);
@@ -227,7 +239,9 @@ impl Partition {
             let task_records =
                 self.lifecycle.open_replica().map(|replica| replica.task_record_totals()).unwrap_or_default();
             let format = self.lifecycle.open_replica().map_or(0, |replica| replica.format());
-            output(Output::Disk(DiskStatus { free_bytes, is_low, sync_micros, unused_stores, task_records, format }));
+            let erasure = self.erasure;
+            let status = DiskStatus { free_bytes, is_low, sync_micros, unused_stores, task_records, format, erasure };
+            output(Output::Disk(status));
         }
         if is_low != was_low {
             let message = if is_low {
@@ -245,7 +259,8 @@ impl Partition {
         else {
             return;
         };
-        let mut cx = Context { now, view, directory, sizes, free_bytes: self.free_bytes, random, output };
+        let millis = view.millis + now.saturating_sub(self.view_at);
+        let mut cx = Context { now, millis, view, directory, sizes, free_bytes: self.free_bytes, random, output };
         let result = catch_panic(|| work(lifecycle, reporter, &mut cx));
         if let (Err(error), None) = (result, directory.sync_failure()) {
             lifecycle.fail(&mut cx, &error);

@@ -131,8 +131,9 @@ impl Restore {
         work: impl FnOnce(&mut Context<'_>, &mut Option<Store>) -> Result<T, StoreError>,
     ) -> Result<T, String> {
         let Restore { store, directory, sizes, random, .. } = self;
-        let view = &View { node: 0, session: 0, is_serving: false, members: Vec::new(), founding: None, bytes_max: 0 };
-        let cx = &mut Context { now: 0, view, directory, sizes, free_bytes: u64::MAX, random, output: &mut drop };
+        let view = &View::default();
+        let cx =
+            &mut Context { now: 0, millis: 0, view, directory, sizes, free_bytes: u64::MAX, random, output: &mut drop };
         catch_panic(|| work(cx, store)).map_err(|error| error.to_string())
     }
 }

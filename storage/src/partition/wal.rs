@@ -109,7 +109,7 @@ impl Wal {
         Ok(Wal { writer, retained, appended: first.id, durable: first.id, needs_sync: false })
     }
 
-    /// Deletes the files of a log that is not open, except for its `kept` newest segments.
+    /// Deletes the files of the log, except for its `kept` newest segments.
     pub(super) fn remove_files(directory: &Directory, kept: usize) -> Result<(), StoreError> {
         directory.sync()?;
         for id in SegmentId::list(directory)?.into_iter().rev().skip(kept) {
@@ -159,6 +159,18 @@ impl Wal {
         self.retained.push_back((full.id, full.file_size));
         self.durable = first.id;
         Ok(())
+    }
+
+    /// Like [`Wal::rotate`], but the new segment is a new file, and all other files of the log are deleted.
+    pub(super) fn replace_files(&mut self, cx: &mut Context<'_>, first: &Record) -> Result<(), StoreError> {
+        Wal::remove_files(cx.directory, 1)?;
+        self.rotate(cx, first)?;
+        self.retained.clear();
+        Wal::remove_files(cx.directory, 1)
+    }
+
+    pub(super) fn segment_number(&self) -> u64 {
+        self.writer.id.number
     }
 
     pub(super) fn retained_bytes(&self) -> u64 {

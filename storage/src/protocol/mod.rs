@@ -42,7 +42,8 @@ pub use controls::{
 pub use import::{Import, ImportedBatch, ImportedKey, ImportedState};
 pub use messages::{Message, Messages};
 pub use node::{
-    BackupCommand, BackupError, BackupEvent, DiskStatus, Founding, Health, Input, Member, Output, Replica, Status, View,
+    BackupCommand, BackupError, BackupEvent, DiskStatus, ErasurePolicy, ErasureStage, ErasureStatus, Founding, Health,
+    Input, Member, Output, Replica, Status, View,
 };
 pub use offerer::{CLOCK_STEP_MAX_MS, Offerer};
 pub use page_limit::{PAGE_BYTES, PAGE_MESSAGES, PAGE_SCALE_MAX, PageLimit};

@@ -6,7 +6,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Blob, Leadership, QueueCounts, Request, Response, ShardAddr, TaskRecordTotals, Write};
+use super::{
+    Blob, ChannelKey, Leadership, Operation, QueueCounts, Request, Response, ShardAddr, TaskRecordTotals, Write,
+};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "most are writes, and a box would cost each an allocation")]
@@ -93,6 +95,8 @@ pub enum Output {
     /// The time on which the nodes agree, in milliseconds since 1970. Only the leader sends it, about once a second and after each step of
     /// the clock.
     Clock { leadership: Leadership, millis: u64 },
+    /// Writes that an erasure needs. Shard 0 sends them to the leader as its own. They may be lost, and their results do not matter.
+    Submit(Vec<(ChannelKey, Operation)>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -108,6 +112,44 @@ pub struct DiskStatus {
     pub task_records: TaskRecordTotals,
     /// The replica's storage format, or 0 unless the node has an open one.
     pub format: u32,
+    pub erasure: ErasureStatus,
+}
+
+/// When a node erases deleted data from its replica's files.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct ErasurePolicy {
+    /// `WRS_ERASE_WITHIN`, unless that is off.
+    pub period_ms: Option<u64>,
+    /// The number of the operator's latest request to erase now, until it is finished.
+    pub request: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct ErasureStatus {
+    /// The time of the oldest deletion whose data may be in the files, in milliseconds since 1970.
+    pub oldest_deletion: Option<u64>,
+    /// Present while the replica is erasing.
+    pub stage: Option<ErasureStage>,
+    /// The last [`ErasurePolicy::request`] that it has finished.
+    pub finished_request: Option<u64>,
+    /// The deleted channels that a feed had yet to finish copying during the last pass.
+    pub awaited_sources: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ErasureStage {
+    /// The replica waits for the entries of the leader.
+    CatchingUp,
+    /// Hidden messages and deleted channels are losing their rows.
+    Trimming,
+    Rewriting {
+        percent: u64,
+    },
+    WaitingForBackup,
+    /// This leader is bringing another replica up to date, which needs the log.
+    WaitingForReplica,
+    /// The disk has no room for one more table.
+    WaitingForSpace,
 }
 
 /// The start of a Raft group, as recorded in the control log. The first of each generation wins.
@@ -134,7 +176,7 @@ pub struct Member {
 }
 
 /// What the control plane knows.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct View {
     pub node: u64,
     pub session: u64,
@@ -144,6 +186,9 @@ pub struct View {
     pub founding: Option<Founding>,
     /// `WRS_MAX_STORAGE` in bytes.
     pub bytes_max: u64,
+    pub erasure: ErasurePolicy,
+    /// The time at which it was sent, in milliseconds since 1970.
+    pub millis: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! The check with which a store opens, and the scrubs that repeat it.
 
-use super::damage_tests::{Damage, damage_messages, inflict, store_files};
+use super::damage_tests::{Damage, damage_messages, files_with_contents, inflict, store_files};
 use super::disk::Trip;
 use super::seeds;
 use super::shard::Load;
@@ -112,7 +112,7 @@ fn flip_bits(seed: u64) {
     world.stop(id);
     let disk = world.node(id).disk.clone();
     for _ in 0..=world.rng.below(3) {
-        let names = if world.rng.chance(60) { store_files(&disk) } else { disk.list().unwrap() };
+        let names = if world.rng.chance(60) { store_files(&disk) } else { files_with_contents(&disk) };
         let name = &world.rng.pick(&names).clone();
         let offset = world.rng.pick(&disk.used_sectors(name)) + world.rng.below(512);
         inflict(&mut world, id, name, Damage::FlipBit(offset));

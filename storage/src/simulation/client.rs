@@ -103,6 +103,7 @@ impl Client {
             }
             response @ (Response::Tasks { ticket, .. }
             | Response::Acked { ticket, .. }
+            | Response::Page { ticket, .. }
             | Response::Listed { ticket, .. }
             | Response::Schedules { ticket, .. }
             | Response::QueuesDescribed { ticket, .. }) => {

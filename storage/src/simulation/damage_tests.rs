@@ -49,6 +49,15 @@ pub(super) fn store_files(disk: &SimulatedDisk) -> Vec<String> {
     disk.list().unwrap().into_iter().filter(|name| name.starts_with("store") || name.starts_with("table-")).collect()
 }
 
+/// All files but the marker of erasures, which is empty.
+pub(super) fn files_with_contents(disk: &SimulatedDisk) -> Vec<String> {
+    disk.list()
+        .unwrap()
+        .into_iter()
+        .filter(|name| !name.starts_with("deleted-") && !name.starts_with("erased-"))
+        .collect()
+}
+
 fn newest_segment(disk: &SimulatedDisk) -> String {
     disk.list().unwrap().into_iter().filter(|name| name.starts_with("log-")).max().unwrap()
 }
@@ -88,7 +97,7 @@ pub(super) fn a_damaged_file_of_a_single_node_is_harmless_or_refused() {
     world.stop(1);
     world.background_percent = 100;
     let (intact, mut outcomes) = (world.node(1).disk.copy(), [0; 2]);
-    for name in intact.list().unwrap() {
+    for name in files_with_contents(&intact) {
         for damage in damages(&mut world, &intact, &name) {
             world.node(1).disk = intact.copy();
             inflict(&mut world, 1, &name, damage);

@@ -77,7 +77,7 @@ fn a_single_node_serves_before_the_check_of_its_old_file_and_leaves_it_unchanged
     world.wait_for_write(1_000);
     assert_only_reads_continue(&mut world);
     world.stop(1);
-    let names = world.node(1).disk.list().unwrap();
+    let names = super::damage_tests::files_with_contents(&world.node(1).disk);
     assert_eq!(Vec::from_iter(names.iter().filter(|name| !name.starts_with("log"))), ["store.redb"]);
     world.heal();
     world.run_until("the store is migrated", 20_000, |world| world.is_migrated(1));

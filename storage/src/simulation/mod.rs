@@ -10,6 +10,7 @@ mod clock_reports;
 mod controls;
 mod damage_tests;
 mod disk;
+mod erasure;
 mod exhaustion;
 mod group_tests;
 mod migration_tests;

@@ -3,9 +3,9 @@
 use std::panic::catch_unwind;
 
 use super::{
-    backup_tests, check_tests, checkpoint_tests, controls, damage_tests, exhaustion, group_tests, migration_tests,
-    operator, operator_tests, power_tests, random, schedules, space_tests, store_tests, task_groups, task_records,
-    timers,
+    backup_tests, check_tests, checkpoint_tests, controls, damage_tests, erasure, exhaustion, group_tests,
+    migration_tests, operator, operator_tests, power_tests, random, schedules, space_tests, store_tests, task_groups,
+    task_records, timers,
 };
 use crate::mutants::{self, Mutant};
 
@@ -182,4 +182,18 @@ caught! {
     adding_a_migration_to_the_reserve: MigrationAddsToReserve by migration_tests::no_append_is_refused_with_the_recommended_room;
     opening_the_directory_in_a_sync: OpensDirectoryInSync by shortages;
     ending_a_migration_early: EndsMigrationEarly by store_tests::changes_during_a_migration_stay_on_top;
+    erasing_without_trimming: ErasesWithoutTrimming by erasure::a_request_erases_at_once_even_without_a_period;
+    ignoring_hidden_messages: HidingIsNoDeletion by erasure::every_kind_of_deletion_starts_a_pass;
+    ignoring_refused_appends: RefusalIsNoDeletion by erasure::every_kind_of_deletion_starts_a_pass;
+    erasing_during_a_purge: ErasesDuringPurge by erasure::a_request_covers_a_message_that_has_just_expired_and_a_large_deletion;
+    erasing_at_an_old_time: ErasesAtOldTime by erasure::a_request_covers_a_message_that_has_just_expired_and_a_large_deletion;
+    counting_a_deletion_from_its_arrival: DeletionCountsFromArrival by erasure::a_deletion_counts_from_its_entry_and_not_from_its_arrival;
+    restarting_the_period: RestartResetsErasure by erasure::a_node_that_restarts_often_meets_the_limit;
+    trusting_an_old_marker: TrustsOldMarker by erasure::the_store_of_an_earlier_release_is_erased;
+    reusing_the_spare_after_an_erasure: ErasureReusesSpare by erasure::a_request_erases_at_once_even_without_a_period;
+    keeping_the_oldest_run: ErasureKeepsOldestRun by erasure::a_request_erases_at_once_even_without_a_period;
+    ending_an_erasure_early: ErasureEndsBeforeRemoval by erasure::a_request_erases_at_once_even_without_a_period;
+    erasing_during_a_backup: ErasesDuringBackup by erasure::a_backup_delays_the_rewrite;
+    erasing_without_a_deletion: ErasesWithoutDeletion by erasure::a_store_without_deletions_is_not_rewritten_and_a_busy_one_twice_per_period;
+    erasing_during_a_catchup: ErasesDuringCatchup by erasure::a_copy_that_takes_longer_than_the_period_succeeds;
 }

@@ -114,7 +114,8 @@ fn moving_files_aside_survives_a_power_loss_at_each_write() {
     let mut source = running(5, 1);
     source.world.stop(1);
     let foreign = source.world.node(1).disk.copy();
-    let names: Vec<String> = foreign.list().unwrap().into_iter().filter(|name| name != "log.spare").collect();
+    let names: Vec<String> =
+        super::damage_tests::files_with_contents(&foreign).into_iter().filter(|name| name != "log.spare").collect();
     for writes in 0.. {
         let mut world = World::new(writes, 0);
         world.add_node_with(2, foreign.copy());

@@ -133,6 +133,7 @@ pub(super) fn world(seed: u64) -> World {
 
 pub(super) fn run(seed: u64) {
     let mut world = world(seed);
+    world.erasure.period_ms = (seed % 5 >= 3).then_some(8_000);
     if seed % 4 == 2 {
         world.clients.evicts_keys = true;
         crate::steps::set_key_limit(Some(1 + seed / 4 % 8));

@@ -259,6 +259,10 @@ impl Shard {
         self.write(channel, Operation::Delete, None);
     }
 
+    pub(super) fn submit(&mut self, writes: Vec<(ChannelKey, Operation)>) {
+        writes.into_iter().for_each(|(channel, operation)| self.write(channel, operation, None));
+    }
+
     fn request(&mut self, pending: Pending, request: impl FnOnce(u64) -> Request) {
         self.next_ticket += 1;
         self.pending.insert(self.next_ticket, pending);
@@ -398,7 +402,9 @@ impl Shard {
         let generation = from.generation;
         match response.normalize() {
             Response::Written { number, result }
-                if self.unconfirmed.front().is_some_and(|(write, _)| write.channel == GROUPED) =>
+                if self.unconfirmed.front().is_some_and(|(write, _)| {
+                    write.channel == GROUPED && !matches!(write.operation, Operation::Disconnect(_))
+                }) =>
             {
                 let (write, _) = self.unconfirmed.pop_front().unwrap();
                 assert_eq!(write.number, number, "writes are confirmed out of order");
@@ -504,7 +510,7 @@ impl Shard {
             (Operation::Ack(lease, None), _, Ok(_)) => checker.on_ack_confirmed(generation, now, lease),
             // Permitted by docs/errors.md#error-codes: `lease-lost` for a nack after its lease has ended.
             (Operation::Nack(_), _, Ok(_) | Err(Refusal::LeaseLost))
-            | (Operation::Delete | Operation::Configure { .. }, _, Ok(_)) => {}
+            | (Operation::Delete | Operation::Configure { .. } | Operation::Disconnect(_), _, Ok(_)) => {}
             // Permitted by docs/errors.md#error-codes: `lease-lost` or `unknown-task` for a lease from before a recovery.
             (Operation::Ack(_, None) | Operation::Nack(_), _, Err(Refusal::LeaseLost | Refusal::Foreign))
                 if generation > 1 => {}

@@ -10,7 +10,8 @@ use super::network::{self, Network, Packet, Payload};
 use super::shard::{Clients, Load, Shard};
 use crate::partition::{Partition, Sizes};
 use crate::protocol::{
-    BackupEvent, DiskStatus, Founding, Health, Input, Leadership, Member, Output, Refusal, Response, Status, View,
+    BackupEvent, DiskStatus, ErasurePolicy, Founding, Health, Input, Leadership, Member, Output, Refusal, Response,
+    Status, View,
 };
 
 pub(super) const SIZES: Sizes = Sizes {
@@ -83,6 +84,9 @@ pub(super) struct World {
     /// Whether any node has run on a disk with a lowered capacity.
     has_limited_disk: bool,
     pub(super) founding: Option<Founding>,
+    pub(super) erasure: ErasurePolicy,
+    /// The [`Node::wall_origin`] of new nodes.
+    pub(super) wall_origin: Option<u64>,
     /// The longest time that the control log takes to reach a node.
     pub(super) view_delay_max: u64,
     /// The share of messages between partitions that is lost, as when a node's queue is full.
@@ -123,6 +127,8 @@ impl World {
             bytes_max: |_| BYTES_MAX,
             has_limited_disk: false,
             founding: None,
+            erasure: ErasurePolicy::default(),
+            wall_origin: None,
             view_delay_max: 20,
             loss_percent: 0,
             background_percent: BACKGROUND_PERCENT,
@@ -195,7 +201,8 @@ impl World {
     pub(super) fn add_node_with(&mut self, id: u64, disk: SimulatedDisk) {
         self.highest_id = self.highest_id.max(id);
         let member = Member { node: id, session: None, is_stopping: false, is_leaving: false };
-        self.nodes.insert(id, Node { disk, process: None, member, may_be_damaged: false, wall_origin: None });
+        self.nodes
+            .insert(id, Node { disk, process: None, member, may_be_damaged: false, wall_origin: self.wall_origin });
         self.start(id);
     }
 
@@ -335,7 +342,9 @@ impl World {
             let Some(process) = &mut node.process else { continue };
             let is_serving = node.member.session.is_some() && !node.member.is_stopping;
             let (session, members, founding) = (process.session, members.clone(), self.founding);
-            let view = View { node: *id, session, is_serving, members, founding, bytes_max: (self.bytes_max)(*id) };
+            let (bytes_max, millis) = ((self.bytes_max)(*id), node.wall_origin.unwrap_or(0) + self.now);
+            let view =
+                View { node: *id, session, is_serving, members, founding, bytes_max, erasure: self.erasure, millis };
             process.views.push_back((self.now + self.rng.below(self.view_delay_max + 1), view));
         }
     }
@@ -529,6 +538,7 @@ impl World {
             Output::Disk(status) => self.node(id).process.as_mut().unwrap().disk_status = status,
             // The clocks of schedules are tested with real shards, in `punctuality_simulation`.
             Output::Clock { .. } => {}
+            Output::Submit(writes) => self.node(id).process.as_mut().unwrap().shard.submit(writes),
             Output::Ready { .. } => self.node(id).process.as_mut().unwrap().is_ready = true,
             Output::Undecodable(reason) => panic!("node {id}: {reason}"),
             Output::Fatal(message) => {

@@ -21,6 +21,7 @@ mod catalogue;
 mod data;
 mod disks;
 mod durable;
+mod erasure;
 mod faults;
 mod feeds;
 mod five;

@@ -190,13 +190,26 @@ fn filled(server: &Server, body: &Value, url: &str) -> Value {
     filled
 }
 
-/// Starts a node on a copy of each of a store's directories.
+/// The files of a replica that hold rows or entries.
+fn replica_files(directory: &Scratch) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(directory.path().join("partition-0")).into_iter().flatten();
+    let has_data = |name: &str| ["log-", "table-", "store.redb"].iter().any(|prefix| name.starts_with(prefix));
+    entries.flatten().filter(|entry| has_data(&entry.file_name().to_string_lossy())).map(|entry| entry.path()).collect()
+}
+
+/// Starts a node on a copy of each of a store's directories. With `WRS_TEST_ERASE`, it also waits until an erasure has replaced the
+/// replicas' files, so that the checks see what is left.
 fn start_copy(runtime: Runtime, data: &Path, store: &Value, settings: &[&str]) -> (Vec<Scratch>, Cluster) {
     let nodes: Vec<PathBuf> = store["nodes"].as_array().unwrap().iter().map(|node| data.join(text(node))).collect();
     let directories: Vec<Scratch> = nodes.iter().map(|node| Scratch::copy_of(node)).collect();
+    let erases = std::env::var_os("WRS_TEST_ERASE").is_some();
+    let released: Vec<PathBuf> = directories.iter().flat_map(replica_files).collect();
     let mut cluster = Cluster::places(&runtime, nodes.len(), settings);
     for (index, directory) in directories.iter().enumerate() {
         cluster.set(index, &format!("WRS_DATA_DIR={}", directory.path().display()));
+        if erases {
+            cluster.set(index, "WRS_ERASE_WITHIN=10s");
+        }
     }
     if nodes.len() > 1 {
         cluster.seed(nodes.len());
@@ -205,6 +218,10 @@ fn start_copy(runtime: Runtime, data: &Path, store: &Value, settings: &[&str]) -
         cluster.start(index);
     }
     cluster.ready();
+    if erases && !released.is_empty() {
+        cluster.running().for_each(|server| _ = server.logged("deleted data is erased"));
+        assert_eq!(Vec::from_iter(released.iter().filter(|file| file.exists())), [&PathBuf::new(); 0]);
+    }
     (directories, cluster)
 }
 

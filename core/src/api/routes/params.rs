@@ -118,6 +118,11 @@ impl<'p> Params<'p> {
         Ok(Route::Operator(call(ClientId::parse(self.first()).ok_or_else(no_route)?)))
     }
 
+    pub(super) fn erasure(&self) -> Parsed<'p> {
+        let id = Some(self.first()).filter(|id| id.len() == 16).and_then(|id| u64::from_str_radix(id, 16).ok());
+        Ok(Route::Operator(OperatorCall::Erase(Some(id.ok_or_else(no_route)?))))
+    }
+
     pub(super) fn join(&self) -> Parsed<'p> {
         let invalid = || Problem::bad_request("The address to join must have the form host:port.");
         let address = NodeAddress::parse(self.first()).ok_or_else(invalid)?;

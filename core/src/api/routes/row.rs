@@ -180,6 +180,7 @@ impl Row {
             ("{id}", channel),
             ("{name}", "room:42"),
             ("{hook}", "0123456789abcdef"),
+            ("{erasure}", "0123456789abcdef"),
             ("{token}", "0123456789ABCDEF"),
             ("{lease}", "0a1B2c3D-1_1"),
             ("{cursor}", "all"),

@@ -141,6 +141,8 @@ pub(crate) static TABLE: &[Row] = &[
     row(Get, "/refusals", Connection, |_| Ok(Route::Operator(OperatorCall::Refusals))).unmetered(),
     row(Get, "/log-level", Connection, |_| Ok(Route::Operator(OperatorCall::LogLevel))).unmetered(),
     row(Put, "/log-level", Connection, |_| Ok(Route::Operator(OperatorCall::SetLogLevel))).unmetered(),
+    row(Post, "/erasures", Lease, |_| Ok(Route::Operator(OperatorCall::Erase(None)))).unmetered(),
+    row(Post, "/erasures/{erasure}", Lease, |p| p.erasure()).unmetered(),
     row(Get, "/revocations", Operator, |_| Ok(Route::Revocations(RevocationCall::List))).unmetered(),
     row(Post, "/revocations", Operator, |_| Ok(Route::Revocations(RevocationCall::Revoke))).unmetered(),
     row(Delete, "/revocations", Operator, |_| Ok(Route::Revocations(RevocationCall::Lift))).unmetered(),

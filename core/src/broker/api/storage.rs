@@ -10,6 +10,7 @@ use crate::broker::bus::calls::Caller;
 use crate::broker::bus::interface::{ShardAddr, Tag};
 use crate::broker::consumers::webhooks::log::DeliveryEvent;
 use crate::context::Cx;
+use crate::model::erasure::ErasureProgress;
 use crate::model::storage::{Overview, ScheduleRequest, StorageRequest};
 use crate::peer_message::{HookState, LinkMessage, Ticket};
 use crate::users::schedules::Schedules;
@@ -83,6 +84,20 @@ impl Broker {
     /// Continues the partition from this node's files. `Notification::StorageRecovered` follows.
     pub(crate) fn recover_storage(&mut self, cx: &mut Cx, tag: Tag, discards_data: bool) {
         self.store.partition_mut().recover(&mut self.shared.bus(cx), tag, discards_data);
+    }
+
+    /// On shard 0: starts the erasure with this id unless the node knows it, and returns its progress.
+    pub(crate) fn erase(&mut self, cx: &mut Cx, id: u64) -> ErasureProgress {
+        self.store.partition_mut().erase(&mut self.shared.bus(cx), id)
+    }
+
+    pub(crate) fn on_catalogue_erased(&mut self, request: u64) {
+        self.store.partition_mut().on_catalogue_erased(request);
+    }
+
+    /// On shard 0: the time of the oldest deletion whose data this node's replica may have, in milliseconds since 1970.
+    pub(crate) fn oldest_stored_deletion(&self) -> Option<u64> {
+        self.store.partition().oldest_deletion()
     }
 
     /// Starts a backup. A node runs one at a time, so [`Broker::end_backup`] must precede the next call. `Notification::Backup` follows.

@@ -533,6 +533,8 @@ pub(crate) enum ControlRequest {
     DropLink(NodeSession),
     /// A heartbeat or a similar message, which must not wait behind other messages and may be lost.
     SendUrgently(NodeSession, Box<crate::peer_message::LinkMessage>),
+    /// The operator's request to erase deleted data now, by its number on this node.
+    Erase(u64),
     /// The storage's leader has reported its status.
     StorageReported,
     /// The files of the durable channels could not be synced.

@@ -48,6 +48,7 @@ impl Sim {
                     assert!(!holds || peer.catalogue.get(id).is_some(), "confirmed before node {other} applied it");
                 }
             }
+            Outcome::Deleted => assert!(self.nodes[&n].catalogue.get(id).is_none(), "a deleted channel exists"),
             // A conversion was applied, and has found no channel.
             Outcome::Absent => {
                 assert!(self.nodes[&n].catalogue.get(id).is_none(), "a failed conversion has made a channel")

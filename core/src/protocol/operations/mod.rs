@@ -1,4 +1,4 @@
-//! The operator routes `/connections`, `/refusals` and `/log-level`, which need other shards and nodes.
+//! The operator routes `/connections`, `/refusals`, `/log-level` and `/erasures`, which need other shards and nodes.
 //!
 //! The shard that receives a request asks every shard that may know something, and merges their responses (`queries`). A shard that is
 //! asked about its clients scans a limited number of them per iteration of the event loop (`scans`).
@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::clients::Directory;
 use super::io::{Io, Timer};
-use super::request::{HttpRequest, needs_upgrade, require_api_token, verify_api_token};
+use super::request::{HttpRequest, needs_upgrade, not_serving, require_api_token, verify_api_token};
 use crate::api::operator::{
     self, ConnectionOrder, ListParameters, OperatorCall, RowFilter, client_number, parse_level,
 };
@@ -30,8 +30,9 @@ use crate::auth::admission::Credentials;
 use crate::base::error_code::ErrorCode;
 use crate::base::id::{ClientId, NodeId, ShardId};
 use crate::base::time::{Time, earlier};
-use crate::base::versions::USER_SEARCH_SINCE;
+use crate::base::versions::{ERASURES_SINCE, USER_SEARCH_SINCE};
 use crate::broker::bus::interface::{AdapterId, Key, Notification, ShardAddr};
+use crate::model::erasure::ErasureProgress;
 use crate::model::name::ChannelRef;
 use crate::peer_message::operator::{Operation, OperatorMessage};
 use crate::telemetry::event::{Event, Level};
@@ -89,6 +90,7 @@ fn ask_nodes(
     let message = match operation {
         Operation::Connections { .. } => "Success: the connections.",
         Operation::Refusals { .. } => "Success: the recent refusals.",
+        Operation::Erase { .. } => "Success: the progress of the erasure on each node.",
         _ => "Success: the log level of each node.",
     };
     NewQuery { operation, shards, reply: Reply::List { rows, paging, missing }, message }
@@ -167,6 +169,11 @@ fn new_query(io: &mut Io, request: &HttpRequest, call: OperatorCall) -> Result<N
         }
         OperatorCall::LogLevel => Ok(log_level(None)),
         OperatorCall::SetLogLevel => Ok(log_level(Some(operator::read_level(request.body)?.as_str().to_owned()))),
+        OperatorCall::Erase(_) if !io.broker.members().all_support(ERASURES_SINCE) => Err(needs_upgrade()),
+        OperatorCall::Erase(id) => {
+            let id = id.unwrap_or_else(|| io.cx.env.random.bits());
+            Ok(ask_nodes(io, None, 1, Operation::Erase { id }, Rows::new(usize::MAX), Paging::None))
+        }
         OperatorCall::Disconnect(client) => {
             let allows_reconnect = operator::allows_reconnect(request.query())?;
             let operation = Operation::Disconnect { client: client_number(client), allows_reconnect };
@@ -244,6 +251,25 @@ fn refusal_rows(io: &Io, filter: &RowFilter, reason: Option<&str>, limit: usize)
     rows
 }
 
+#[derive(Serialize)]
+struct ErasureRow {
+    id: String,
+    node: String,
+    #[serde(flatten)]
+    progress: ErasureProgress,
+}
+
+/// Starts or continues an erasure on this node, and returns the node's row.
+fn erase(io: &mut Io, id: u64) -> Result<Rows, Problem> {
+    // Only a node that serves is sure to have applied every confirmed deletion.
+    let node = own_node(io).filter(|_| io.broker.is_serving(io.cx.now)).ok_or_else(|| not_serving(io.broker))?;
+    let row =
+        ErasureRow { id: format!("{id:016x}"), node: node.to_string(), progress: io.broker.erase(&mut io.cx, id) };
+    let mut rows = Rows::new(1);
+    rows.add((node.0, 0), &row);
+    Ok(rows)
+}
+
 impl Operations {
     pub(super) fn serve(&mut self, io: &mut Io, request: &HttpRequest, call: OperatorCall) -> Result<(), Problem> {
         if !matches!(call, OperatorCall::Refresh(_) | OperatorCall::SetState(_)) {
@@ -293,6 +319,10 @@ impl Operations {
             Operation::LogLevel { new } => {
                 OperatorMessage::Rows(request, self.log_level(io, new.as_deref().and_then(parse_level)).into_part())
             }
+            Operation::Erase { id } => match erase(io, id) {
+                Ok(rows) => OperatorMessage::Rows(request, rows.into_part()),
+                Err(problem) => OperatorMessage::Failed(request, problem.into()),
+            },
             Operation::Refresh { client, token } => {
                 return self.user_requests.start(
                     io,

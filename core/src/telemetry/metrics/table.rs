@@ -132,6 +132,8 @@ table! {
         StorageFreeBytes => series("wrs_storage_free_bytes", "Free space on the disk of the durable channels, or 0 before the first."),
         StorageDiskLow => series("wrs_storage_disk_low", "1 while that disk has less than 256 MiB free."),
         StorageUnusedStores => series("wrs_storage_unused_stores", "Stores that this node keeps but does not use, because they are unreadable or belong to another storage."),
+        UnerasedSeconds => series("wrs_unerased_seconds", "The age of the oldest deletion whose data may still be in this node's data directory, or 0."),
+        EraseWithinSeconds => series("wrs_unerased_limit_seconds", "The limit for that age (WRS_ERASE_WITHIN), or 0 without one."),
         BridgeConnected => series("wrs_bridge_connected", "1 while the bridge is connected to NATS or Redis."),
         EngineConnected => series("wrs_engine_connected", "1 while the node is connected to the engine of the shared channels (WRS_ENGINE)."),
         EngineUnavailable => series("wrs_engine_unavailable", "1 while a primary of the engine is unusable, or has failed in the last 10 seconds; 0 without an engine."),

@@ -5,11 +5,17 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use wrs_storage::partition::{Disk, File};
 
 use crate::services::disk::{DirectoryHandle, PARTITION_DIRECTORY};
+
+/// The pause of a gentle task after each of its steps.
+const REST: Duration = Duration::from_millis(2);
+/// A file system that discards freed blocks keeps the disk busy for about a millisecond with this many bytes.
+#[cfg(unix)]
+const FREED_BYTES_MAX: u64 = 2 << 20;
 
 /// The directory is created with its first file.
 pub(in crate::services) struct PartitionDirectory {
@@ -111,6 +117,25 @@ impl Disk for PartitionDirectory {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         fs::remove_file(self.path.join(name))
+    }
+
+    #[cfg(unix)]
+    fn remove_gently(&self, name: &str) -> io::Result<()> {
+        let file = OpenOptions::new().write(true).open(self.path.join(name));
+        self.remove(name)?;
+        // The file has no name now, so closing it frees the rest after any error.
+        let _ = file.and_then(|file| {
+            let metadata = file.metadata()?;
+            // A hard link, as in somebody's copy of the directory, keeps the contents.
+            let is_unlinked = std::os::unix::fs::MetadataExt::nlink(&metadata) == 0;
+            let steps = if is_unlinked { metadata.len() / FREED_BYTES_MAX } else { 0 };
+            (0..steps).rev().try_for_each(|step| file.set_len(step * FREED_BYTES_MAX).inspect(|()| self.rest()))
+        });
+        Ok(())
+    }
+
+    fn rest(&self) {
+        std::thread::sleep(REST);
     }
 
     fn list(&self) -> io::Result<Vec<String>> {

@@ -28,7 +28,15 @@ impl Node {
 
     fn show(&self, founding: Option<Founding>) {
         let members = vec![Member { node: 1, session: Some(self.session), is_stopping: false, is_leaving: false }];
-        let view = View { node: 1, session: self.session, is_serving: true, members, founding, bytes_max: 1 << 30 };
+        let view = View {
+            node: 1,
+            session: self.session,
+            is_serving: true,
+            members,
+            founding,
+            bytes_max: 1 << 30,
+            ..View::default()
+        };
         self.thread.send(vec![protocol::encode(&Input::View(view))]);
     }
 
@@ -113,4 +121,20 @@ fn the_room_for_an_unreadable_old_store_is_estimated() {
     std::fs::write(partition.join("store.redb"), [1; 8192]).unwrap();
     let warning = check_migration(scratch.path()).unwrap().unwrap();
     assert!(warning.contains("needs up to") && !warning.contains("damaged"), "{warning}");
+}
+
+#[test]
+fn a_gentle_removal_leaves_a_hard_link_intact() {
+    use wrs_storage::partition::Disk;
+
+    let scratch = Scratch::new();
+    let (directory, link) = (PartitionDirectory::new(scratch.path()), scratch.path().join("copy"));
+    for name in ["linked", "alone"] {
+        directory.create(name).unwrap().set_size(5 << 20).unwrap();
+    }
+    std::fs::hard_link(scratch.path().join(PARTITION_DIRECTORY).join("linked"), &link).unwrap();
+    for name in ["linked", "alone"] {
+        directory.remove_gently(name).unwrap();
+    }
+    assert_eq!((directory.list().unwrap().len(), link.metadata().unwrap().len()), (0, 5 << 20));
 }

@@ -81,6 +81,11 @@ pub(crate) fn unhex(text: &str) -> Vec<u8> {
     (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
 }
 
+/// Returns the log id in a channel's cursors.
+pub(crate) fn log_of(channel: ChannelKey, generation: u64) -> u64 {
+    super::clock::Moment { generation, time: 0 }.cursor(channel, 0).log
+}
+
 pub(crate) fn wanted(start: Start) -> Wanted {
     Wanted { start, before: None, limit: u64::MAX, newest: false, follow: true }
 }

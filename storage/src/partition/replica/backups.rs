@@ -15,6 +15,10 @@ pub(super) struct Backups {
 }
 
 impl Backups {
+    pub(super) fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
     pub(super) fn deadline(&self) -> Option<u64> {
         self.running.as_ref().map(Backup::deadline)
     }

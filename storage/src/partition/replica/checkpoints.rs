@@ -91,8 +91,7 @@ impl Checkpoints {
         debug_assert!(self.pending.is_none(), "two checkpoints overlap");
         debug_assert!(checkpoint.position.index >= self.last.position.index, "a checkpoint is older than the last");
         let (stored_bytes, live_bytes) = (machine.totals().bytes, machine.live_bytes());
-        let has_work = machine.next_due().is_some_and(|due| due <= machine.time());
-        let is_purging = has_work && live_bytes < self.settled_bytes;
+        let is_purging = machine.has_unfinished_work() && live_bytes < self.settled_bytes;
         self.pending = Some(Pending { checkpoint, meta, stored_bytes, live_bytes, is_purging, poll_at: now });
         self.due_at = None;
     }

@@ -1,4 +1,4 @@
-//! The slow work of a replica: checks, merges, checkpoints, and the pruning of the log that a checkpoint replaces.
+//! The slow work of a replica: checks, merges, erasures, checkpoints, and the pruning of the log that a checkpoint replaces.
 
 use wrs_raft::Input;
 
@@ -7,6 +7,7 @@ use crate::machine::StoreError;
 use crate::partition::checkpoint::{Checkpoint, LogState, Position};
 use crate::partition::context::Context;
 use crate::partition::service::Service;
+use crate::partition::supervisor::Supervisor;
 
 impl Replica {
     /// Does the slow work that is due. It follows [`Replica::step`], so that responses do not wait for it.
@@ -18,8 +19,16 @@ impl Replica {
 
         self.store.poll_check()?;
         self.scrub.poll(cx, &self.store)?;
+        // A backup keeps the tables that a full merge replaces, so the two together could double the store.
+        self.store.pace_full_merge((!self.backups.is_running()).then(|| self.erasure.pace(cx)));
         self.store.merge(cx)?;
         self.backups.yield_space(cx);
+
+        self.erasure.advance(cx, &self.machine, &mut self.store, self.applied)?;
+        self.erasure.save(cx, self.wal.segment_number())?;
+        if self.erasure.needs_checkpoint() && !self.is_log_needed() {
+            self.checkpoints.schedule_now();
+        }
 
         self.checkpoints.advance_if_shrunk(cx, &self.machine);
         let is_due = self.wal.is_segment_full(cx)
@@ -40,6 +49,11 @@ impl Replica {
         // The checkpoint's own sync may have committed entries that call for new ones.
         self.advance(cx)?;
         self.start_service(cx)
+    }
+
+    /// Whether a replica is catching up from this one. Without the log it would need a new copy, and could fail to catch up for good.
+    pub(super) fn is_log_needed(&self) -> bool {
+        self.election.supervisor().is_some_and(Supervisor::is_catching_up)
     }
 
     /// Takes a last checkpoint, so that the next start need not replay the log. It is skipped while the store is still being verified.
@@ -72,6 +86,10 @@ impl Replica {
         };
         let log = LogState::Started { record: self.wal.durable().0 };
         let checkpoint = Checkpoint { position: Position::new(&meta, self.is_in_use), log, ..*self.checkpoints.last() };
+        if !self.is_log_needed() {
+            self.erasure.on_checkpoint_started();
+        }
+        self.erasure.save(cx, self.wal.segment_number())?;
         self.machine.flush(&mut self.store.rows())?;
         self.store.start_commit(&checkpoint, self.machine.time());
         self.checkpoints.on_started(cx.now, checkpoint, meta, &self.machine);
@@ -92,9 +110,13 @@ impl Replica {
         let upto = if previous.members.len() > 1 { previous.index } else { meta.index };
         self.step_raft(cx, Input::SnapshotTaken { meta });
         self.step_raft(cx, Input::Compact { upto });
-        if self.wal.is_segment_full(cx) {
+        if self.erasure.on_checkpoint_durable() {
+            self.wal.replace_files(cx, &checkpoint_record(&self.raft)?)?;
+            self.store.start_full_merge();
+        } else if self.wal.is_segment_full(cx) {
             self.wal.rotate(cx, &checkpoint_record(&self.raft)?)?;
         }
+        self.erasure.save(cx, self.wal.segment_number())?;
 
         if has_changed && let Some(supervisor) = self.election.supervisor_mut() {
             supervisor.on_members_changed(self.checkpoints.last().position.index);

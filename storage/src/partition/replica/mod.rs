@@ -6,13 +6,14 @@
 //! | Module | Contents |
 //! |---|---|
 //! | This one | The inputs, and the step that syncs, applies and proposes entries |
-//! | `election`, `checkpoints`, `backups` | The state of each of these activities |
+//! | `election`, `checkpoints`, `backups`, `erasure` | The state of each of these activities |
 //! | `maintenance` | The slow work after a step: merges, checkpoints and the pruning of the log |
 //! | `status` | What the rest of the partition asks about the replica |
 
 mod backups;
 mod checkpoints;
 mod election;
+mod erasure;
 mod maintenance;
 mod status;
 
@@ -23,9 +24,11 @@ use wrs_raft::{Action, Boot, ClusterId, Config, Entries, EntryKind, Incarnation,
 use self::backups::Backups;
 use self::checkpoints::Checkpoints;
 use self::election::Election;
+use self::erasure::Erasure;
 use super::catchup::Log;
 use super::checkpoint::{Checkpoint, LogState};
 use super::context::Context;
+use super::erasure_marker::Marker;
 use super::files;
 use super::pacing::{AdmittedWrites, Backlog, HeldAppends, percent};
 use super::peer::{PeerMessage, Report};
@@ -52,6 +55,7 @@ pub(super) struct Replica {
     election: Election,
     checkpoints: Checkpoints,
     backups: Backups,
+    erasure: Erasure,
     scrub: Scrub,
     admitted_writes: AdmittedWrites,
     held_appends: HeldAppends,
@@ -104,10 +108,13 @@ impl Replica {
         mut store: Store,
         mut checkpoint: Checkpoint,
     ) -> Result<Replica, StoreError> {
+        let (marker, oldest_deletion) = Marker::read(cx, &checkpoint)?;
         let boot = files::read_log(cx, &checkpoint)?;
         let raft = start_raft(cx, &checkpoint, boot)?;
         let machine = Machine::open(&store.rows())?;
         let wal = Wal::start(cx, &checkpoint, &checkpoint_record(&raft)?)?;
+        let mut erasure = Erasure::new(marker, oldest_deletion);
+        erasure.save(cx, wal.segment_number())?;
         if store.is_checked() || matches!(checkpoint.log, LogState::Pending { .. }) {
             checkpoint.log = LogState::Started { record: wal.durable().0 };
             store.commit_checkpoint(&checkpoint)?;
@@ -121,6 +128,7 @@ impl Replica {
             election: Election::default(),
             checkpoints: Checkpoints::new(checkpoint, &machine),
             backups: Backups::default(),
+            erasure,
             scrub: Scrub::new(cx, &store),
             store,
             machine,
@@ -146,6 +154,7 @@ impl Replica {
             self.checkpoints.deadline(self.store.is_checked()),
             self.store.deadline(),
             self.backups.deadline(),
+            self.erasure.deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -296,6 +305,7 @@ impl Replica {
         self.step_raft(cx, Input::Timeout);
         self.election.follow_role(&self.raft);
         self.backups.poll(cx, &mut self.raft);
+        self.erasure.start_if_due(cx, &mut self.raft);
         if let Some(supervisor) = self.election.supervisor_mut() {
             supervisor
                 .advance_catchups(cx, &Log { raft: &self.raft, wal: &self.wal, checkpoint: self.checkpoints.last() })?;
@@ -349,6 +359,7 @@ impl Replica {
         for action in actions.drain(..) {
             if let Action::ReadReady { token, index } = action {
                 self.backups.on_read_index(token, index);
+                self.erasure.on_read_index(token, index);
             }
             match (action, self.election.service_mut()) {
                 (Action::Send(message), _) => cx.send_raft(&super::probe::without_payload(&self.raft, message)),
@@ -381,6 +392,7 @@ impl Replica {
                     None => self.machine.apply(&mut rows, &entry.payload)?,
                 }
                 self.is_in_use = true;
+                self.erasure.on_applied(cx, &mut self.machine);
             }
             self.applied = entry.index;
             self.checkpoints.schedule(cx);

@@ -100,6 +100,10 @@ impl Replica {
         (totals.bytes == 0, totals.channels == 0)
     }
 
+    pub(in crate::partition) fn erasure_status(&self, cx: &Context<'_>) -> protocol::ErasureStatus {
+        self.erasure.status(cx, &self.store, self.is_log_needed())
+    }
+
     pub(in crate::partition) fn format(&self) -> u32 {
         self.machine.format()
     }

@@ -132,7 +132,9 @@ impl Files {
     fn write_table(&self, number: u64, changes: &[Change<'_>], rows: &mut Rows) -> Option<Arc<Table>> {
         let changes: BTreeMap<_, _> = changes.iter().copied().filter(|(key, _)| *key < END).collect();
         let name = TableName { store: 1, number };
-        let mut writer = TableWriter::create(&self.directory, &self.open_tables, &SIZES, name).unwrap();
+        let mut writer =
+            TableWriter::create(&self.directory, &self.open_tables, &SIZES, name, crate::partition::disk::Pace::Full)
+                .unwrap();
         for ((&key, value), next) in changes.iter().zip(changes.keys().copied().skip(1).chain([END])) {
             if let Some(value) = *value {
                 let row = [value, &crc32fast::hash(&[key, value].concat()).to_le_bytes()].concat();

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::full_merge::FullMerge;
 use super::migration::Reservation;
 use super::policy::{self, RUNS_MAX};
 use super::run::Run;
@@ -16,7 +17,9 @@ use super::version::Version;
 use crate::machine::StoreError;
 use crate::partition::background::{Background, POLL_MS};
 use crate::partition::context::Context;
+use crate::partition::disk::Pace;
 use crate::partition::space;
+use crate::protocol::ErasureStage;
 
 /// How often an idle merger looks for work that free space, time or the end of a backup has made possible.
 const PLAN_INTERVAL_MS: u64 = 500;
@@ -64,6 +67,9 @@ pub(super) struct Merger {
     /// The bytes of live rows, as the state machine counts them.
     stored_bytes: u64,
     reservation: Reservation,
+    full_merge: FullMerge,
+    /// `None` while it must wait.
+    full_merge_pace: Option<Pace>,
     progress: Arc<Progress>,
 }
 
@@ -82,6 +88,8 @@ impl Merger {
             surveyed_time: 0,
             stored_bytes: 0,
             reservation: Reservation::new(&shared.latest()),
+            full_merge: FullMerge::None,
+            full_merge_pace: None,
             progress: Arc::default(),
         }
     }
@@ -100,6 +108,28 @@ impl Merger {
 
     pub(super) fn migration_reserve(&self) -> Option<u64> {
         self.reservation.bytes()
+    }
+
+    pub(super) fn start_full_merge(&mut self) {
+        self.full_merge = FullMerge::Requested;
+        self.plan_at = 0;
+    }
+
+    pub(super) fn pace_full_merge(&mut self, pace: Option<Pace>) {
+        self.full_merge_pace = pace;
+    }
+
+    pub(super) fn full_merge_stage(&self, cx: &Context<'_>, version: &Version) -> Option<ErasureStage> {
+        let percent = self.full_merge.percent(version)?;
+        let lacks_room = match self.full_merge.merge() {
+            Some(merge) => !has_room_for_step(cx, merge, version),
+            None => version.legacy.is_some() && self.reservation.bytes().is_none(),
+        };
+        Some(match (self.full_merge_pace.is_none(), lacks_room) {
+            (true, _) => ErasureStage::WaitingForBackup,
+            (false, true) => ErasureStage::WaitingForSpace,
+            (false, false) => ErasureStage::Rewriting { percent },
+        })
     }
 
     /// The bytes that all merges have written.
@@ -152,10 +182,11 @@ impl Merger {
         let version = shared.latest();
         let Some(task) = self.next_task(cx, shared, &version) else { return };
         let (shared, progress) = (Arc::clone(shared), Arc::clone(&self.progress));
+        let pace = self.pace();
         self.running = Some(Background::start(cx.directory, move || {
-            shared.remove_unused_files()?;
+            shared.remove_unused_files(pace)?;
             match task {
-                Task::Merge(merge) => tasks::merge(&shared, &version, &merge, &progress)?,
+                Task::Merge(merge) => tasks::merge(&shared, &version, &merge, &progress, pace)?,
                 Task::Migrate(output) => tasks::migrate(&shared, &version, output)?,
                 Task::Survey => return tasks::survey(&shared, &version).map(Some),
                 Task::Rewrite(table) => tasks::rewrite(&shared, &version, table)?,
@@ -168,6 +199,10 @@ impl Merger {
     fn next_task(&mut self, cx: &mut Context<'_>, shared: &Shared, version: &Version) -> Option<Task> {
         self.remove_finished_jobs(cx, version);
         self.reservation.update(cx, version, self.stored_bytes);
+        if let Some(merge) = self.full_merge.advance(shared, version) {
+            self.jobs.retain(|job| !matches!(job, Job::Merge(_)));
+            self.jobs.push_back(Job::Merge(merge));
+        }
         while let Some(merge) = self.new_merge(shared, version) {
             self.jobs.push_front(Job::Merge(merge));
         }
@@ -176,14 +211,8 @@ impl Merger {
             let job = self.jobs.front()?.clone();
             self.jobs.rotate_left(1);
             let task = match job {
-                Job::Merge(merge) => {
-                    let bytes = merge
-                        .inputs_in(version)
-                        .map(Run::bytes)
-                        .sum::<u64>()
-                        .min(version.new_table_bytes(&shared.sizes));
-                    has_room(cx, bytes).then_some(Task::Merge(merge))
-                }
+                Job::Merge(merge) if self.full_merge_pace.is_none() && self.full_merge.is(&merge) => None,
+                Job::Merge(merge) => has_room_for_step(cx, &merge, version).then_some(Task::Merge(merge)),
                 Job::Migration(output) => self.reservation.bytes().is_some().then_some(Task::Migrate(output)),
                 Job::Reclamation => self.next_reclamation(cx, version),
             };
@@ -192,6 +221,13 @@ impl Merger {
             }
         }
         shared.has_unused_files().then_some(Task::RemoveFiles)
+    }
+
+    /// The full merge hurries while it delays another merge, for which appends may have to wait.
+    fn pace(&self) -> Pace {
+        let has_other_merge =
+            self.jobs.iter().any(|job| matches!(job, Job::Merge(merge) if !self.full_merge.is(merge)));
+        self.full_merge_pace.filter(|_| self.full_merge.has_started() && !has_other_merge).unwrap_or(Pace::Full)
     }
 
     fn remove_finished_jobs(&mut self, cx: &mut Context<'_>, version: &Version) {
@@ -254,6 +290,10 @@ impl Merger {
 /// A task leaves half of the free space to the log and the checkpoints, which cannot wait.
 fn has_room(cx: &Context<'_>, bytes: u64) -> bool {
     bytes <= cx.free_bytes / 2
+}
+
+fn has_room_for_step(cx: &Context<'_>, merge: &Merge, version: &Version) -> bool {
+    has_room(cx, merge.inputs_in(version).map(Run::bytes).sum::<u64>().min(version.new_table_bytes(cx.sizes)))
 }
 
 /// The free space that appends may still use.

@@ -13,6 +13,7 @@ mod block;
 mod cache;
 mod changes;
 mod filter;
+mod full_merge;
 #[cfg(feature = "instrumented")]
 pub(super) mod fuzzing;
 mod layers;
@@ -54,9 +55,10 @@ use version::Version;
 use super::background::{Background, Cancellation};
 use super::checkpoint::Checkpoint;
 use super::context::Context;
+use super::disk::Pace;
 use super::pacing::percent;
 use crate::machine::StoreError;
-use crate::protocol::Blob;
+use crate::protocol::{Blob, ErasureStage};
 
 /// A commit in progress.
 struct Commit {
@@ -238,6 +240,21 @@ impl Store {
             self.merger.start_task(cx, &self.shared);
         }
         Ok(())
+    }
+
+    /// Starts to merge all runs into one, which drops every row that the last commit has hidden.
+    pub(super) fn start_full_merge(&mut self) {
+        self.merger.start_full_merge();
+    }
+
+    /// With `None`, the full merge waits.
+    pub(super) fn pace_full_merge(&mut self, pace: Option<Pace>) {
+        self.merger.pace_full_merge(pace);
+    }
+
+    /// Returns `None` once the tables that the full merge has replaced are deleted.
+    pub(super) fn full_merge_stage(&self, cx: &Context<'_>) -> Option<ErasureStage> {
+        self.merger.full_merge_stage(cx, &self.version)
     }
 
     pub(super) fn deadline(&self) -> Option<u64> {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use super::names::{self, ADOPTED_LEGACY_FILE, LEGACY_FILE, MANIFEST_FILE, NEXT_MANIFEST_FILE, StoreFile, TableName};
 use super::open_tables::OpenTables;
@@ -14,7 +14,7 @@ use crate::machine::StoreError;
 use crate::partition::Sizes;
 use crate::partition::background::Cancellation;
 use crate::partition::context::Context;
-use crate::partition::disk::{Directory, File, classify};
+use crate::partition::disk::{Directory, File, Pace, classify};
 
 /// The file from which a restart would open this store.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,10 +76,10 @@ impl Shared {
         self.next_number.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub(super) fn create_table(&self) -> Result<TableWriter<'_>, StoreError> {
+    pub(super) fn create_table(&self, pace: Pace) -> Result<TableWriter<'_>, StoreError> {
         self.adopt_legacy_file()?;
         let name = TableName { store: self.store, number: self.draw_number() };
-        TableWriter::create(&self.directory, &self.open_tables, &self.sizes, name)
+        TableWriter::create(&self.directory, &self.open_tables, &self.sizes, name, pace)
     }
 
     /// Puts the file of an earlier version under a manifest, before anything depends on that. The rename completes it.
@@ -158,9 +158,18 @@ impl Shared {
         lock(&self.retired).iter().any(|file| Arc::strong_count(file) == 1)
     }
 
+    /// The files that the manifest no longer lists. Each is dropped when it has been deleted.
+    pub(super) fn retired_files(&self) -> Vec<Weak<StoreFile>> {
+        lock(&self.retired).iter().map(Arc::downgrade).collect()
+    }
+
     /// Deletes the retired files that no version holds any more.
-    pub(super) fn remove_unused_files(&self) -> Result<(), StoreError> {
-        let unused: Vec<_> = lock(&self.retired).extract_if(.., |file| Arc::strong_count(file) == 1).collect();
-        unused.into_iter().try_for_each(|file| self.directory.remove(file.name()))
+    pub(super) fn remove_unused_files(&self, pace: Pace) -> Result<(), StoreError> {
+        let unused: Vec<_> = lock(&self.retired).iter().filter(|file| Arc::strong_count(file) == 1).cloned().collect();
+        for file in unused {
+            self.directory.remove_at(file.name(), pace)?;
+            lock(&self.retired).retain(|other| !Arc::ptr_eq(other, &file));
+        }
+        Ok(())
     }
 }

@@ -17,6 +17,7 @@ use super::table::{Table, verify_row};
 use super::version::{self, Version};
 use super::writer::TableWriter;
 use crate::machine::{self, Direction, KeyBytes, StoreError};
+use crate::partition::disk::Pace;
 use crate::protocol::Blob;
 
 /// A task reads in the order of the keys, so it only needs the blocks at its position in each run.
@@ -49,13 +50,14 @@ struct Output<'a> {
     keeps_removals: bool,
     /// The log time by which rows count as expired.
     time: u64,
+    pace: Pace,
     /// The writer is created for the first span.
     writer: Option<TableWriter<'a>>,
 }
 
 impl<'a> Output<'a> {
     fn new(shared: &'a Shared, progress: &'a Progress, keeps_removals: bool, time: u64) -> Output<'a> {
-        Output { shared, progress, keeps_removals, time, writer: None }
+        Output { shared, progress, keeps_removals, time, pace: Pace::Full, writer: None }
     }
 
     fn bytes(&self) -> u64 {
@@ -84,7 +86,7 @@ impl<'a> Output<'a> {
         self.progress.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         match &mut self.writer {
             Some(writer) => writer.push(span),
-            None => self.writer.insert(self.shared.create_table()?).push(span),
+            None => self.writer.insert(self.shared.create_table(self.pace)?).push(span),
         }
     }
 
@@ -175,12 +177,19 @@ fn append(version: &mut Version, id: u64, index: usize, table: Option<Arc<Table>
 }
 
 /// Writes the next table of a merge.
-pub(super) fn merge(shared: &Shared, version: &Version, merge: &Merge, progress: &Progress) -> Result<(), StoreError> {
+pub(super) fn merge(
+    shared: &Shared,
+    version: &Version,
+    merge: &Merge,
+    progress: &Progress,
+    pace: Pace,
+) -> Result<(), StoreError> {
     let cache = Cache::new(CACHE_BYTES);
     let is_oldest = version.legacy.is_none() && version.runs.last().is_some_and(|run| merge.includes(run));
     let cursors = merge.inputs_in(version).map(|run| Cursor::Run(run.cursor(&cache)));
     let mut layers = Layers::new(cursors, &[], END, Direction::Forward);
     let mut output = Output::new(shared, progress, !is_oldest, version.time);
+    output.pace = pace;
     let is_complete = output.fill(&mut layers, version.new_table_bytes(&shared.sizes))?;
     let table = output.finish()?;
 

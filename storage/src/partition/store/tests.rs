@@ -31,7 +31,8 @@ impl Host {
         let Host { directory, sizes, now, log } = self;
         work(&mut Context {
             now: *now,
-            view: &View { node: 1, session: 0, is_serving: false, members: Vec::new(), founding: None, bytes_max: 0 },
+            millis: 0,
+            view: &View { node: 1, ..View::default() },
             directory,
             sizes,
             free_bytes: directory.free_bytes().unwrap(),

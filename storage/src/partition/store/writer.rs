@@ -11,11 +11,13 @@ use super::span::Span;
 use super::table::{DataBlock, Group, Handle, Table, TableInfo};
 use crate::machine::{self, StoreError};
 use crate::partition::Sizes;
-use crate::partition::disk::{Directory, File, OpenFile, classify};
+use crate::partition::disk::{Directory, File, OpenFile, Pace, classify};
 use crate::protocol;
 
 /// A sync of the log waits for all that the disk has queued, so a table is synced in parts of this size.
 const UNSYNCED_BYTES_MAX: usize = 1 << 20;
+/// The same for [`Pace::Gentle`]. Writing this much takes about as long as a sync of the log.
+const GENTLE_BYTES_MAX: usize = 128 << 10;
 /// Small rows, such as the states of tasks, are often read one at a time. Each such read copies and verifies a whole block.
 const BLOCK_SPANS_MAX: usize = 32;
 
@@ -26,6 +28,7 @@ pub(super) struct TableWriter<'a> {
     sizes: &'a Sizes,
     name: TableName,
     file: OpenFile,
+    pace: Pace,
     is_finished: bool,
     /// The blocks that follow the first `written` bytes.
     buffer: Vec<u8>,
@@ -46,6 +49,7 @@ impl<'a> TableWriter<'a> {
         open_tables: &'a Arc<OpenTables>,
         sizes: &'a Sizes,
         name: TableName,
+        pace: Pace,
     ) -> Result<Self, StoreError> {
         Ok(TableWriter {
             directory,
@@ -53,6 +57,7 @@ impl<'a> TableWriter<'a> {
             sizes,
             name,
             file: directory.create(&name.to_string())?,
+            pace,
             is_finished: false,
             buffer: Vec::new(),
             written: 0,
@@ -110,10 +115,11 @@ impl<'a> TableWriter<'a> {
         if self.index.count() >= self.sizes.group_blocks {
             self.finish_group()?;
         }
-        if self.buffer.len() >= UNSYNCED_BYTES_MAX {
-            self.sync()?;
+        match self.pace {
+            Pace::Full if self.buffer.len() >= UNSYNCED_BYTES_MAX => self.sync(),
+            Pace::Gentle if self.buffer.len() >= GENTLE_BYTES_MAX => self.sync().inspect(|()| self.directory.rest()),
+            Pace::Full | Pace::Gentle => Ok(()),
         }
-        Ok(())
     }
 
     fn finish_group(&mut self) -> Result<(), StoreError> {

@@ -45,6 +45,8 @@ fn the_api_token_is_required_regardless_of_the_rules() {
         ("GET", "/refusals"),
         ("GET", "/log-level"),
         ("PUT", "/log-level"),
+        ("POST", "/erasures"),
+        ("POST", "/erasures/0123456789abcdef"),
     ];
     let (mut app, mut open) = (start(&[]), App { node: Node::start(&[]) });
     for (method, target) in routes {
@@ -72,6 +74,10 @@ fn invalid_requests_are_refused() {
         ("DELETE", "/connections/x", "", 404),
         ("DELETE", &format!("/connections/{NOBODY}"), "", 404),
         ("DELETE", &format!("/connections/{NOBODY}?reconnect=perhaps"), "", 400),
+        ("POST", "/erasures", "", 200),
+        ("POST", "/erasures?channel=user:ada", "", 400),
+        ("POST", "/erasures", r#"{"user":"ada"}"#, 400),
+        ("POST", "/erasures/1", "", 404),
         ("PUT", "/log-level", "", 400),
         ("PUT", "/log-level", r#"{"level":"trace"}"#, 400),
     ] {

@@ -131,6 +131,8 @@ const OTHER_ROUTES: &[&str] = &[
     "/backup",
     "/outbox",
     "/log-level",
+    "/erasures",
+    "/erasures/{erasure}",
     "/revocations",
     "/rechecks",
     "/namespaces",

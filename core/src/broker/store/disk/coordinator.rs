@@ -9,6 +9,7 @@ use std::time::Duration;
 use wrs_storage::protocol::{DiskStatus, Founding, Health, Input, Leadership, Member, Status, View};
 
 use super::CHECK_INTERVAL;
+use super::erasures::Erasures;
 use super::messages;
 use super::monitor::{self, Monitor, STALL_AFTER};
 use super::tombstones::{Step, Tombstones};
@@ -20,6 +21,7 @@ use crate::broker::bus::control::{ControlRequests, Proposer};
 use crate::broker::bus::interface::ControlRequest;
 use crate::context::Phase;
 use crate::model::catalogue::Command;
+use crate::model::erasure::ErasureProgress;
 use crate::model::storage::{Overview, StorageCommand};
 use crate::peer_message::storage::StorageNotice;
 use crate::telemetry::event::Event;
@@ -30,7 +32,7 @@ const REMOVAL_TIME: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Default)]
 pub(super) struct Coordinator {
-    /// The last view that the thread was given.
+    /// The last view that the thread was given, without its time.
     view: Option<View>,
     overview: Overview,
     monitor: Monitor,
@@ -42,6 +44,7 @@ pub(super) struct Coordinator {
     format: u32,
     is_proposing: bool,
     tombstones: Tombstones,
+    erasures: Erasures,
     /// Until when each node is marked as leaving.
     removing: BoxedMap<u64, Time>,
     clock: Option<AgreedClock>,
@@ -61,6 +64,15 @@ fn own_node(bus: &Bus) -> Option<u64> {
 
 fn other_nodes(bus: &Bus) -> Vec<NodeSession> {
     bus.members().live_sessions().filter(|node| *node != bus.node_session()).collect()
+}
+
+/// How many channels have data in the partition, although the catalogue does not know them.
+fn count_orphans(bus: &Bus, status: &Status) -> u64 {
+    let keys = bus.catalogue.storage_keys();
+    // The markers of a durable feed count as a channel.
+    let feeds = bus.catalogue.feeds().all().iter().filter(|(id, feed)| feed.events.message && keys.contains_key(id));
+    let channels = keys.len() + bus.catalogue.converting().len() + feeds.count();
+    status.channels.saturating_sub((channels + bus.catalogue.storage().tombstones.len()) as u64)
 }
 
 /// Makes every node mark a member as leaving, so that any leader takes it out of the partition.
@@ -97,6 +109,7 @@ impl Coordinator {
 
     pub(super) fn on_disk(&mut self, bus: &mut Bus, disk: DiskStatus, bytes_max: u64) {
         self.format = disk.format;
+        self.erasures.on_status(disk.erasure, disk.unused_stores);
         self.monitor.on_disk(bus, disk);
         self.check_thread(bus, bytes_max);
     }
@@ -146,9 +159,10 @@ impl Coordinator {
         });
         let is_serving = own.is_some() && now < bus.authority().lease() && bus.env.phase == Phase::Serving;
         let founding = bus.catalogue.storage().founding;
-        let view = View { node, session: session.0, is_serving, members: listed.collect(), founding, bytes_max };
+        let (members, erasure) = (listed.collect(), self.erasures.policy(bus));
+        let view = View { node, session: session.0, is_serving, members, founding, bytes_max, erasure, millis: 0 };
         if self.view.as_ref() != Some(&view) {
-            messages::send_input(bus, session, Input::View(view.clone()));
+            messages::send_input(bus, session, Input::View(View { millis: bus.millis(), ..view.clone() }));
             self.discount_ended_sessions(&view);
             self.view = Some(view);
         }
@@ -180,14 +194,11 @@ impl Coordinator {
     pub(super) fn on_local_status(&mut self, bus: &mut Bus, status: Status, bytes_max: u64) {
         let before = std::mem::replace(&mut self.overview.local, status.clone());
         bus.metrics().increase(Counter::StorageSyncs, status.syncs.saturating_sub(before.syncs));
-        let keys = bus.catalogue.storage_keys();
-        // The markers of a durable feed count as a channel.
-        let feeds =
-            bus.catalogue.feeds().all().iter().filter(|(id, feed)| feed.events.message && keys.contains_key(id));
-        let channels = keys.len() + bus.catalogue.converting().len() + feeds.count();
-        let known = (channels + bus.catalogue.storage().tombstones.len()) as u64;
-        if status.leadership.is_some() && status.leadership != before.leadership && status.channels > known {
-            bus.out.log(Event::StorageOrphans { channels: status.channels - known });
+        if status.leadership.is_some()
+            && status.leadership != before.leadership
+            && let channels @ 1.. = count_orphans(bus, &status)
+        {
+            bus.out.log(Event::StorageOrphans { channels });
         }
         if status.leadership.is_some() || before.leadership.is_some() {
             self.announce(bus);
@@ -244,6 +255,19 @@ impl Coordinator {
     pub(super) fn next_deletions(&mut self, bus: &Bus) -> Vec<Step> {
         let may_start = self.overview.local.leadership.is_some() && !self.is_proposing;
         self.tombstones.step(bus, may_start)
+    }
+
+    pub(super) fn erase(&mut self, bus: &mut Bus, id: u64) -> ErasureProgress {
+        let request = self.erasures.start(bus, id);
+        self.erasures.progress(bus, request, &self.overview, count_orphans(bus, self.overview.group_status()))
+    }
+
+    pub(super) fn erasures(&self) -> &Erasures {
+        &self.erasures
+    }
+
+    pub(super) fn erasures_mut(&mut self) -> &mut Erasures {
+        &mut self.erasures
     }
 
     pub(super) fn tombstones(&mut self) -> &mut Tombstones {

@@ -12,6 +12,7 @@
 //! | `session`, `turns`, `window` | this shard's pending requests to the leader, and which write is sent next |
 //! | `coordinator` | on shard 0: the link between the storage thread and the control plane |
 //! | `deletions`, `tombstones` | removes the data of deleted channels, and when |
+//! | `erasures` | on shard 0: the operator's requests to erase deleted data |
 //! | `monitor` | on shard 0: a stalled storage thread, and the metrics |
 //! | `backups` | the node's one backup, and its requests to the storage thread |
 //! | `messages` | messages between shards, nodes and storage threads |
@@ -22,6 +23,7 @@ mod backlog;
 mod backups;
 mod coordinator;
 mod deletions;
+mod erasures;
 mod following;
 mod markers;
 pub(super) mod messages;
@@ -56,6 +58,7 @@ use crate::broker::bus::{Bus, StoreTimer, Timer};
 use crate::broker::history::NumberedBatch;
 use crate::broker::history::event::{Offset, StoreEvent};
 use crate::broker::history::request::Read;
+use crate::model::erasure::ErasureProgress;
 use crate::model::feed::FeedKey;
 use crate::model::storage::{Overview, StorageError};
 use crate::peer_message::Ticket;
@@ -93,6 +96,8 @@ enum Write {
     Delete(u64),
     /// Ends the leases of tasks whose worker has disconnected.
     Release,
+    /// The storage thread needs it for an erasure, and watches for its effect.
+    Erasure,
     Client(Tag),
 }
 
@@ -180,6 +185,18 @@ impl Disk {
 
     pub(in crate::broker) fn backups(&mut self) -> &mut Backups {
         &mut self.backups
+    }
+
+    pub(in crate::broker) fn erase(&mut self, bus: &mut Bus, id: u64) -> ErasureProgress {
+        self.coordinator.erase(bus, id)
+    }
+
+    pub(in crate::broker) fn on_catalogue_erased(&mut self, request: u64) {
+        self.coordinator.erasures_mut().on_catalogue_erased(request);
+    }
+
+    pub(in crate::broker) fn oldest_deletion(&self) -> Option<u64> {
+        self.coordinator.erasures().oldest_deletion()
     }
 
     /// The partition's generation, if it has a leader.
@@ -277,6 +294,7 @@ impl Disk {
         self.log_undecodable(bus);
         let is_coordinating = bus.is_first_shard() && bus.catalogue.has_storage();
         if is_coordinating {
+            self.coordinator.erasures_mut().check(bus, self.session.leader().is_some());
             self.coordinator.update_view(bus, self.bytes_max);
             self.coordinator.check_thread(bus, self.bytes_max);
             self.coordinator.propose(bus, control);
@@ -448,6 +466,11 @@ impl Disk {
             Output::Log { is_warning: false, message } => bus.out.log(Event::StorageInfo { message }),
             Output::Disk(disk) => self.coordinator.on_disk(bus, disk, self.bytes_max),
             Output::Clock { leadership, millis } => self.coordinator.on_clock(bus.now, leadership, millis),
+            Output::Submit(writes) => {
+                for (channel, operation) in writes {
+                    self.write(bus, channel, operation, Write::Erasure);
+                }
+            }
             Output::Ready { node } => self.coordinator.on_ready(node),
             Output::Fatal(why) => bus.request_control(ControlRequest::StorageFailed(why)),
         }

@@ -84,7 +84,7 @@ impl Disk {
                 bus.report_store(StoreEvent::Consumer(channel, ConsumerEvent::OffsetStored(consumer, ticket)))
             }
             // An offset is refused only if its channel is deleted.
-            Write::Offset(..) | Write::Release => {}
+            Write::Offset(..) | Write::Release | Write::Erasure => {}
         }
     }
 

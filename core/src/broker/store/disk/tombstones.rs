@@ -48,7 +48,7 @@ pub(super) struct Tombstones {
     awaited: BoxedMap<u64, Awaited>,
 }
 
-fn has_message_feeds(catalogue: &Catalogue) -> bool {
+pub(super) fn has_message_feeds(catalogue: &Catalogue) -> bool {
     catalogue.feeds().all().iter().any(|(_, feed)| feed.events.message)
 }
 
