@@ -11,7 +11,6 @@ use super::{
 };
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[expect(clippy::large_enum_variant, reason = "most are writes, and a box would cost each an allocation")]
 pub enum Input {
     /// The first input, and repeated whenever it changes.
     View(View),
