@@ -447,24 +447,40 @@ pub(super) fn a_deletion_counts_from_its_entry_and_not_from_its_arrival() {
 
 #[test]
 pub(super) fn a_copy_that_takes_longer_than_the_period_succeeds() {
-    let mut run = Run::healthy(13, 3);
+    let mut world = World::new(13, 0);
+    // The log holds everything that is written during the copy.
+    world.sizes.retained_log = 1 << 20;
+    let mut run = Run::new(world, 3);
     let absent = run.world.follower();
     run.world.stop(absent);
-    for _ in 0..10 {
+    for _ in 0..20 {
         run.client.write(channel(9), Operation::Append(crate::machine::tests::messages(HISTORY, 50, 1_000)));
         run.await_responses();
     }
     run.world.clients.load = Load::Short(3);
-    run.world.erasure.period_ms = Some(4_000);
+    run.world.erasure.period_ms = Some(5_000);
     run.world.background_percent = 100;
     run.world.publish_views();
     run.world.run_for(8_000);
 
-    let copies = run.world.count_log("received a copy");
-    run.world.network.delay_max = 300;
+    let (leader, copies) = (run.world.leader().unwrap(), run.world.count_log("received a copy"));
+    let applied =
+        |world: &World, id| world.process(id).unwrap().partition.inspect().map_or(0, |replica| replica.applied);
+    let finished = format!("node {leader}: {FINISHED}");
+    let passes = run.world.count_log(&finished);
+    run.world.run_until("a pass ends", PASS_MS, |world| world.count_log(&finished) > passes);
+
+    // The leader's next pass is due during the copy.
     run.world.start(absent);
-    run.world.run_for(100_000);
-    assert!((1..=2).contains(&(run.world.count_log("received a copy") - copies)));
+    let has_caught_up = (0..40).any(|_| {
+        let target = applied(&run.world, leader);
+        for _ in 0..3 {
+            run.world.pause(absent, 400);
+            run.world.run_for(401);
+        }
+        applied(&run.world, absent) >= target
+    });
+    assert_eq!((has_caught_up, run.world.count_log("received a copy")), (true, copies + 1));
 }
 
 #[test]
