@@ -220,7 +220,7 @@ fn start_copy(runtime: Runtime, data: &Path, store: &Value, settings: &[&str]) -
     cluster.ready();
     if erases && !released.is_empty() {
         cluster.running().for_each(|server| _ = server.logged("deleted data is erased"));
-        assert_eq!(Vec::from_iter(released.iter().filter(|file| file.exists())), [&PathBuf::new(); 0]);
+        assert_eq!(Vec::from_iter(released.iter().filter(|file| file.exists())), Vec::<&PathBuf>::new());
     }
     (directories, cluster)
 }
